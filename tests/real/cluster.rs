@@ -637,7 +637,7 @@ pub(crate) fn program(name: &str) -> Option<String> {
 pub(crate) fn free_port() -> u16 {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
-    const PORTS: std::ops::Range<u16> = 12_000..20_000;
+    const PORTS: std::ops::Range<u16> = 13_000..20_000;
     let reserve = |port: &u16| {
         let name = SocketAddr::from_abstract_name(format!("narun-test/port/{port}")).expect("a short name");
         UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok() && !narun_sys::inet::is_in_use(*port)

@@ -1,4 +1,5 @@
-//! What `narun up` says about the networks of images: where each port is published, and what blocks it. Wiring.
+//! What `narun up` says about running images: where each port is published, what blocks it, and which uploads were not
+//! applied. Wiring.
 //!
 //! A token may lack the right to read any of it, which does not change the outcome.
 
@@ -18,7 +19,7 @@ use crate::console::output::note;
 
 /// Prints the published ports of an app and the problems of their hosts. Returns the ports for JSON.
 pub(super) async fn show(client: &Client, revised: &AppRevised) -> Vec<Value> {
-    let images: Vec<ServiceSpec> = specs(revised).filter(ServiceSpec::wants_own_network).collect();
+    let images: Vec<ServiceSpec> = specs(revised).filter(|it| it.wants_own_network() || has_uploads(it)).collect();
     if images.is_empty() {
         return Vec::new();
     }
@@ -29,6 +30,12 @@ pub(super) async fn show(client: &Client, revised: &AppRevised) -> Vec<Value> {
         let can_move = matches!(spec.placement, Placement::Cluster { .. }) && !spec.is_bound_by_volumes();
         let remark = if can_move && nodes.len() > 1 { "; it can move unless `nodes` names its node" } else { "" };
         for instance in instances.iter().filter(|instance| instance.current) {
+            for missing in instance.enforced.missing.iter().filter(|_| has_uploads(spec)) {
+                note(one_line(&format!("warning: `{}`: not applied: {missing}", instance.instance)));
+            }
+            if !spec.wants_own_network() {
+                continue;
+            }
             for (port, number) in spec.ports.iter().filter_map(|port| Some((port, *instance.ports.get(&port.name)?))) {
                 let (name, node, target) = (&instance.instance, &instance.node, port.target.unwrap_or(number));
                 let protocol = if port.protocol == Protocol::Udp { "udp" } else { "tcp" };
@@ -47,6 +54,10 @@ pub(super) async fn show(client: &Client, revised: &AppRevised) -> Vec<Value> {
         note(one_line(&format!("hint: {}", problem.hint)));
     }
     rows
+}
+
+fn has_uploads(spec: &ServiceSpec) -> bool {
+    spec.volumes.iter().any(|volume| spec.is_filled(&volume.path))
 }
 
 /// The address of a port, or else the first IPv4 address or name that its node advertises.

@@ -100,7 +100,7 @@ impl Content {
             private: match selection {
                 Some(selection) => {
                     let private = selection.private(survey.files.iter().map(|(path, mode)| (&**path, *mode)));
-                    private.iter().map(|entry| path.join(entry)).collect()
+                    private.iter().map(|entry| path.join(entry).components().collect()).collect()
                 }
                 None => is_env_file(path).then(|| path.to_owned()).into_iter().collect(),
             },

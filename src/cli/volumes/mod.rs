@@ -274,7 +274,7 @@ async fn wait_for(
 
 fn outcome(volumes: &[DeletedVolume], left: &[DeletedVolume], done: &str) -> String {
     let line = |one @ DeletedVolume { volume, instance, node }: &DeletedVolume| match left.contains(one) {
-        true => format!("volume `{instance}/{volume}` will be {done} when `{node}` is back\n"),
+        true => format!("volume `{instance}/{volume}` will be {done} once `{node}` is up and no longer uses it\n"),
         false => format!("volume `{instance}/{volume}` on `{node}` {done}\n"),
     };
     volumes.iter().map(line).collect()

@@ -56,7 +56,8 @@ fn no_later_deploy_changes_the_data_that_a_mount_shows() {
     shell(node, "web", "echo own >/files/a").refused(1, &[]);
 
     [&key, &settings, &put(&cluster, "shop/media/b", "")].iter().for_each(|path| fs::write(path, "2").unwrap());
-    up(&cluster, 1, text).done();
+    let said = up(&cluster, 1, text);
+    assert!(said.code == 0 && said.stderr.contains("`/conf/key`"), "{said:?}");
     let has_data = || {
         let seen = shell(node, "db", "stat -c '%a %u' /conf/*; cat /conf/key /data/a /media/* /conf/settings").done();
         assert_eq!(seen, "600 7\n644 7\nown\nown\nown\n2");
@@ -82,6 +83,20 @@ fn names_lead_to_services_that_are_not_healthy_yet_on_any_host() {
     assert!(shell(node, "left", "nslookup -type=a right 127.0.0.11").done().contains("Address: 24"));
     assert_eq!(shell(node, "left", "nslookup -type=a other").code, 1);
     assert_eq!(node.ok(&["exec", "--user", "7:8", "shop-right-0", "--", "sh", "-c", "id -u; id -G"]), "7\n8\n");
+}
+
+#[test]
+fn a_closed_tunnel_port_between_the_services_of_a_project_is_a_problem() {
+    let Some((network, cluster)) = cluster(2) else { return };
+    for (host, name) in ["n1", "n2"].into_iter().enumerate() {
+        let port = cluster[0].json(&["node", "info", name])["tunnel_port"].take();
+        let closed = format!("chain input {{\ntype filter hook input priority 0; tcp dport {port} drop\n}}");
+        network.namespace(host).tell("nft", &["-f", "-"], &format!("table inet own {{\n{closed}\n}}\n"));
+    }
+    let [left, right] = ["n1", "n2"].map(|node| format!("{{A, x-narun: {{nodes: [{{name: {node}}}]}}}}"));
+    up(&cluster, 0, &format!("services: {{left: {left}, right: {right}}}")).done();
+    let has_problem = || cluster[0].json(&["status"])["problems"].to_string().contains("tunnel-unreachable");
+    eventually("the closed port to be a problem", || has_problem().then_some(()));
 }
 
 #[test]

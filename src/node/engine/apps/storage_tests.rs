@@ -1,6 +1,7 @@
 //! Tests of the volumes of images and of the node of host paths, on two nodes that are driven by hand.
 
 use narun_blobs_core::event::BlobEvent;
+use narun_core::ids::InstanceId;
 use narun_core::image::Image;
 use narun_core::oci::{Config, Container, Digest, Layer};
 use narun_core::platform::Platform;
@@ -12,6 +13,7 @@ use super::volume_tests::Hosts;
 use crate::input::{Input, Request};
 use crate::solo_cluster::name;
 use crate::tests::BINARY;
+use crate::transfers::{Places, TransferRequest};
 
 const DB: &str = "services: {db: {image: 'db:1'}}";
 
@@ -114,6 +116,18 @@ fn an_image_with_another_volume_is_refused_only_if_data_would_be_left_behind() {
 }
 
 #[test]
+fn temporary_storage_replaces_the_data_of_an_image_only_on_request() {
+    let mut hosts = Hosts::new();
+    let first = "services: {db: {image: 'db:1', order: start-first}}";
+    hosts.started(DB);
+    hosts.started(first);
+    hosts.started(DB);
+    hosts.write();
+    assert_eq!(hosts.deploy(0, "/data", first).unwrap_err().code, RefusalCode::Conflict);
+    hosts.started("services: {db: {image: 'db:1', order: start-first, imageVolumes: false}}");
+}
+
+#[test]
 fn a_volume_keeps_its_data_when_a_second_part_mounts_it_and_when_that_ends() {
     let mut hosts = Hosts::new();
     let alone =
@@ -136,6 +150,13 @@ fn parts_with_host_paths_stay_on_one_node_through_any_other() {
     let nodes = |hosts: &Hosts| ["shop-db", "shop-web", "shop-shared"].map(|service| hosts.node_of(service));
     hosts.started(&all);
     assert_eq!(nodes(&hosts), ["n2"; 3]);
+    let places =
+        Places { instance: InstanceId { service: name("shop-shared"), index: 0 }, from: None, to: "n1".parse().ok() };
+    let refusal = hosts.0[0]
+        .node
+        .request(Request::Transfer(Box::new(TransferRequest::Move { places, dry_run: true })))
+        .unwrap_err();
+    assert!(refusal.message.contains("/srv/a"), "{refusal:?}");
 
     hosts.0[0].node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }).unwrap();
     hosts.run();

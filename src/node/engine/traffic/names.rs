@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use narun_core::ids::{AppName, InstanceId, ServiceName};
+use narun_core::ids::{AppName, InstanceId, NodeKey, ServiceName};
 use narun_core::network::{Directory, Names, OwnNetwork, virtual_addresses};
 use narun_core::ports::{GivenPort, Published};
 use narun_spec::container::{HostAddress, NetworkMode};
@@ -54,6 +54,13 @@ impl ClusterState {
     /// Whether a service has a name in the network of some instance, on any node.
     pub(crate) fn is_named(&self, name: &ServiceName) -> bool {
         self.names.directory.addresses.contains_key(name)
+    }
+
+    /// Whether a node reports an instance of another part of a service's app, in whose network the service has a name.
+    pub(super) fn resolves_on(&self, node: &NodeKey, name: &ServiceName) -> bool {
+        let app = self.services.get(name).and_then(|service| app_of(&service.current));
+        let mut parts = app.and_then(|app| self.names.directory.apps.get(app)).into_iter().flat_map(BTreeMap::values);
+        parts.any(|part| part != name && self.names.callers.contains(part) && self.reports.report(part, node).is_some())
     }
 
     /// The services by virtual address, if this node can give instances their own networks.

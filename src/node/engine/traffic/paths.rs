@@ -77,7 +77,9 @@ impl ClusterState {
 
     /// Whether a node's proxy sends requests or connections to a service.
     fn calls(&self, node: &NodeKey, service: &ServiceName) -> bool {
-        (self.has_ingress(node) && self.gets_requests(service)) || self.connects_from(node, service)
+        (self.has_ingress(node) && self.gets_requests(service))
+            || self.connects_from(node, service)
+            || self.resolves_on(node, service)
     }
 
     /// Whether a route forwards requests to a service.

@@ -166,9 +166,17 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     let of = |name: &VolumeName| Source { volume: name.clone(), snapshot: id, taken_from: name.clone() };
     let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
     let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {
-        return Err(Refusal::not_found(format!("`{instance}` has no volumes to move"))
-            .hint("volumes are created when the instance first starts; see `narun volume list`"));
+        let hint = match cluster.volumes_in_use(service).any(|(_, held)| held.id.instance == *instance) {
+            true => "it has not written to its volumes, so they do not bind it; `nodes` chooses its node",
+            false => "volumes are created when the instance first starts; see `narun volume list`",
+        };
+        return Err(Refusal::not_found(format!("`{instance}` has no volumes to move")).hint(hint));
     };
+    let mut sharers = cluster.sharers(&service.name);
+    if let Some((part, path)) = sharers.find_map(|it| Some((&it.name, it.current.spec.node_paths().next()?))) {
+        let text = format!("`{part}` would move with `{instance}`, and leave `{}` of `{name}`", path.escape_debug());
+        return Err(Refusal::conflict(text).hint("deploy the app without that mount, move it, and add the mount again"));
+    }
     if !cluster.is_up(from) {
         let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
         return Err(Refusal::unavailable(text)

@@ -31,6 +31,8 @@ pub(crate) struct Comparison<'a> {
     unwritten: BTreeSet<VolumeKey>,
     /// The paths at which the new specifications have shared files.
     copies: BTreeSet<(ServiceName, String)>,
+    /// The new specifications that cannot keep the volumes of their images, each with the reason.
+    temporary: BTreeMap<ServiceName, &'static str>,
     /// The `nodes` of the new specifications.
     places: BTreeMap<ServiceName, BTreeSet<NodeName>>,
     /// The renames that the deploy adds.
@@ -76,7 +78,9 @@ impl ClusterState {
         let mounts =
             specs.iter().flat_map(|(spec, _)| spec.mounts.iter().map(|it| (spec.name.clone(), it.path.clone())));
         let (before, after, copies) = (declared(&current), declared(specs), mounts.collect());
-        Comparison { app, before, after, asking, unwritten, copies, places, new, renames }
+        let keeping = specs.iter().map(|(spec, _)| spec).filter(|spec| spec.container.keeps_image_volumes);
+        let temporary = keeping.filter_map(|it| Some((it.name.clone(), it.why_no_implicit_volumes()?))).collect();
+        Comparison { app, before, after, asking, unwritten, copies, temporary, places, new, renames }
     }
 }
 
@@ -160,6 +164,11 @@ impl Comparison<'_> {
             }
         }
         self.check_places(cluster)?;
+        if allows_empty { Ok(()) } else { self.check_dropped(cluster).and_then(|()| self.check_added(cluster)) }
+    }
+
+    /// Refuses to put something temporary in the place of a volume with data.
+    fn check_dropped(&self, cluster: &ClusterState) -> Result<(), Refusal> {
         let is_covered = |old: &&VolumeKey| {
             let has_copy = |(service, path): &(ServiceName, String)| {
                 self.before[*old].contains(path)
@@ -169,15 +178,29 @@ impl Comparison<'_> {
         };
         let is_replaced =
             |old: &&VolumeKey| self.after.values().any(|paths| paths.iter().any(|it| self.before[*old].contains(it)));
-        if let Some(old) =
-            self.dropped().filter(is_covered).find(|old| !allows_empty && !is_replaced(old) && cluster.has_data(old))
-        {
-            return Err(Refusal::conflict(format!(
-                "this deploy mounts a copy of local files instead of the volume `{old}`"
-            ))
-            .hint("to keep the volume, mount it writable, with narun 0.14 or later; `--empty-volumes` uses the copy"));
+        for old in self.dropped().filter(|old| !is_replaced(old) && cluster.has_data(old)) {
+            let path = self.before[old].concat().escape_debug().to_string();
+            if is_covered(&old) {
+                let text = format!("this deploy mounts a copy of local files instead of the volume `{old}`");
+                return Err(Refusal::conflict(text).hint(
+                    "a program has written to that volume, which stays if the mount is writable (a client before 0.14 \
+                     makes it read-only); `--empty-volumes` uses the copy",
+                ));
+            }
+            if let Some(why) = self.temporary.get(&old.service).filter(|_| is_of_image(&old.name)) {
+                let text = format!("`{}` would start without its data in `{path}`, because {why}", old.service);
+                return Err(Refusal::conflict(text).hint(
+                    "to keep the data, declare a volume at that path; to start without it, use `--empty-volumes` or \
+                     `imageVolumes: false`",
+                ));
+            }
         }
-        let mut added = self.only_in(&self.after, &self.before).filter(|_| !allows_empty);
+        Ok(())
+    }
+
+    /// Refuses what looks like a rename without `renamedFrom`.
+    fn check_added(&self, cluster: &ClusterState) -> Result<(), Refusal> {
+        let mut added = self.only_in(&self.after, &self.before);
         let Some((new, old)) = added.find_map(|new| Some((new, self.replaced_by(new)?))) else { return Ok(()) };
         if cluster.copies_of(new).next().is_some() {
             let text =
@@ -226,6 +249,10 @@ impl Comparison<'_> {
     }
 
     fn remedy(&self, old: &VolumeKey, new: &VolumeKey) -> String {
+        if is_of_image(&new.name) {
+            let path = self.after[new].concat().escape_debug().to_string();
+            return format!("declare a volume at `{path}` with `renamedFrom: {}`", old.name);
+        }
         let Some(app) = self.app.filter(|_| old.service != new.service) else {
             return format!("add `renamedFrom: {}` to the volume `{}`", old.name, new.name);
         };
