@@ -154,10 +154,15 @@ pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(name): Path<String>,
     Params(AppDeletion { keep_data, volumes }): Params<AppDeletion>,
-) -> Result<Json<AppDeleted>, ApiError> {
+) -> Result<(Extension<Detail>, Json<AppDeleted>), ApiError> {
+    let view = state.node.view();
+    let owned =
+        view.apps.owners.iter().filter(|(part, of)| of.app.as_str() == name && view.service(part.as_str()).is_some());
+    let parts: Vec<&str> = owned.map(|(part, _)| part.as_str()).collect();
     let keep_data = (keep_data || volumes).then_some(keep_data);
     let (existed, kept_data) = state.node.delete_app(parse_name(&name)?, keep_data).await?;
-    Ok(Json(AppDeleted { app: name, existed, kept_data }))
+    let detail = Detail(format!("parts {}; data {}", parts.join(", "), if kept_data { "kept" } else { "deleted" }));
+    Ok((Extension(detail), Json(AppDeleted { app: name, existed, kept_data })))
 }
 
 fn find<'a>(view: &'a View, name: &str) -> Result<&'a AppView, Refusal> {

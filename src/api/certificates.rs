@@ -9,6 +9,7 @@ use narun_core::ids::SecretName;
 use narun_core::refusal::Refusal;
 use narun_core::secret_value::SecretValue;
 use narun_core::time::Wall;
+use narun_crdt::access::Named;
 use narun_crdt::certificate::Settings;
 use narun_engine::certificates::SettingsChange;
 use narun_engine::certificates::view::CertificateView;
@@ -21,8 +22,9 @@ use crate::state::{ApiState, State};
 /// `GET /v1/certificates`
 pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Certificate>> {
     let (view, access) = (state.node.view(), &state.access);
-    let is_visible =
-        |row: &&CertificateView| access.scope().is_none() || row.services.iter().any(|it| access.covers(it.as_str()));
+    let is_visible = |row: &&CertificateView| {
+        access.scope().is_none() || row.services.iter().any(|it| access.covers(Named::Service, it.as_str()))
+    };
     Json(view.certificates.hosts.iter().filter(is_visible).map(|row| told(row, access)).collect())
 }
 

@@ -1,5 +1,6 @@
 //! Snapshots of volumes: listing, taking, checking and deleting. Wiring.
 
+use axum::Extension;
 use std::sync::Arc;
 
 use axum::Json;
@@ -19,6 +20,7 @@ use narun_snapshots::Progress;
 use narun_spec::backup::Consistency;
 use narun_sys::blocking;
 
+use crate::access::caller::Subject;
 use crate::backends::SnapshotBackend;
 use crate::server::error::{ApiError, Body, Params};
 use crate::state::{ApiState, State};
@@ -99,10 +101,13 @@ pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(id): Path<String>,
     Params(WhichSnapshot { volume }): Params<WhichSnapshot>,
-) -> Result<Json<SnapshotsDeleted>, ApiError> {
-    let first = matching(&state, &id, volume.as_deref())?.swap_remove(0).source.snapshot;
+) -> Result<(Extension<Subject>, Json<SnapshotsDeleted>), ApiError> {
+    let mut all = matching(&state, &id, volume.as_deref())?;
+    let volumes: Vec<String> = all.iter().map(|it| it.volume.to_string()).collect();
+    let first = all.swap_remove(0).source.snapshot;
+    let subject = Subject(Some(format!("{} {}", volumes.join(" "), first.id)));
     let deleted = state.node.delete_snapshots(first.id, volume.map(|_| first.volume.name.clone())).await?;
-    Ok(Json(SnapshotsDeleted { deleted }))
+    Ok((Extension(subject), Json(SnapshotsDeleted { deleted })))
 }
 
 /// `POST /v1/snapshots/{id}/check`

@@ -6,6 +6,7 @@ use axum::{Extension, Json};
 use narun_client::wire::transfers::{Transfer, TransferCancelled, TransferredVolume, VolumeMove, VolumeRestore};
 use narun_core::ids::{InstanceId, NodeName, VolumeName};
 use narun_core::refusal::Refusal;
+use narun_crdt::access::Named;
 use narun_engine::transfers::{Places, SourceView, TransferRequest, TransferView};
 
 use crate::access::caller::{Detail, Subject};
@@ -19,7 +20,7 @@ type Started = (Extension<Subject>, Extension<Detail>, Json<Transfer>);
 /// `GET /v1/volume-transfers`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Transfer>>, ApiError> {
     let mut all = state.node.transfer(TransferRequest::List).await?;
-    all.retain(|one| state.access.covers(one.instance.service.as_str()));
+    all.retain(|one| state.access.covers(Named::Service, one.instance.service.as_str()));
     Ok(Json(all.into_iter().map(transfer).collect()))
 }
 

@@ -2,23 +2,23 @@
 
 use crate::endpoints::*;
 use crate::wire::access::{
-    Audit, AuditEntry, MadeLink, MadeToken, NewLink, NewToken, Session, Token, TokenExchange, TokenRule,
+    Audit, AuditEntry, Limited, MadeLink, MadeToken, NewLink, NewToken, Session, Token, TokenExchange, TokenRule,
     TokenRuleStored,
 };
-use crate::{Client, Place};
+use crate::{Client, ClientError, Place};
 
 methods! {
     /// The caller's identity and rights.
     session() -> Session = SHOW_SESSION.at([]);
     /// All tokens.
     tokens() -> Vec<Token> = LIST_TOKENS.at([]);
-    create_token(new: &NewToken) -> MadeToken = CREATE_TOKEN.at([]).body(new);
+    create_limited_token(new: &Limited<NewToken>) -> MadeToken = CREATE_TOKEN.at([]).body(new);
     /// Creates a sign-in link for a browser.
     create_link(new: &NewLink) -> MadeLink = CREATE_LINK.at([]).body(new);
     revoke_token(id: &str) -> () = REVOKE_TOKEN.at([id]);
-    token_rules() -> Vec<TokenRule> = LIST_TOKEN_RULES.at([]);
+    limited_token_rules() -> Vec<Limited<TokenRule>> = LIST_TOKEN_RULES.at([]);
     /// Creates or replaces a rule.
-    put_token_rule(rule: &TokenRule) -> TokenRuleStored = ADD_TOKEN_RULE.at([]).body(rule);
+    put_limited_token_rule(rule: &Limited<TokenRule>) -> TokenRuleStored = ADD_TOKEN_RULE.at([]).body(rule);
     delete_token_rule(name: &str) -> () = DELETE_TOKEN_RULE.at([name]);
     /// Exchanges an OIDC token for an API token. The client needs no token of its own.
     exchange_token(exchange: &TokenExchange) -> MadeToken = EXCHANGE_TOKEN.at([]).body(exchange);
@@ -46,5 +46,20 @@ impl Client {
             Place::Socket(_) | Place::Step(..) => None,
             Place::Remote(remote) => Some(remote.page()),
         }
+    }
+}
+
+impl Client {
+    pub async fn create_token(&self, new: &NewToken) -> Result<MadeToken, ClientError> {
+        self.create_limited_token(&new.clone().into()).await
+    }
+
+    pub async fn token_rules(&self) -> Result<Vec<TokenRule>, ClientError> {
+        Ok(self.limited_token_rules().await?.into_iter().map(|rule| rule.base).collect())
+    }
+
+    /// Creates or replaces a rule.
+    pub async fn put_token_rule(&self, rule: &TokenRule) -> Result<TokenRuleStored, ClientError> {
+        self.put_limited_token_rule(&rule.clone().into()).await
     }
 }

@@ -114,6 +114,8 @@ endpoints! {
         query<BackupTargetDeletion> gives<BackupTargetDeleted>;
     SCHEDULE_BACKUPS "schedule-backups" POST "/v1/backup-targets/{name}/schedule"
         takes<BackupSchedule> gives<BackupTarget>;
+    LIMIT_BACKUP_TARGET "limit-backup-target" POST "/v1/backup-targets/{name}/limit"
+        takes<BackupTargetLimit> gives<BackupTarget>;
     CHECK_BACKUP_TARGET "check-backup-target" POST "/v1/backup-targets/{name}/check" lines<TargetCheckEvent>;
     PRUNE_BACKUP_TARGET "prune-backup-target" POST "/v1/backup-targets/{name}/prune" gives<TargetPruned>;
     BACK_UP_CLUSTER "back-up-cluster" POST "/v1/backup-targets/{name}/backups" gives<BackupStarted>;
@@ -298,10 +300,10 @@ endpoints! {
     CREATE_TICKET "create-ticket" POST "/v1/tickets" takes<NewTicket> gives<MadeTicket>;
     REVOKE_TICKET "revoke-ticket" DELETE "/v1/tickets/{id}" [NoContent];
     LIST_TOKENS "list-tokens" GET "/v1/tokens" gives<Vec<Token>>;
-    CREATE_TOKEN "create-token" POST "/v1/tokens" takes<NewToken> gives<MadeToken>;
+    CREATE_TOKEN "create-token" POST "/v1/tokens" takes<Limited<NewToken>> gives<MadeToken>;
     REVOKE_TOKEN "revoke-token" DELETE "/v1/tokens/{id}" [NoContent];
-    LIST_TOKEN_RULES "list-token-rules" GET "/v1/token-rules" gives<Vec<TokenRule>>;
-    ADD_TOKEN_RULE "add-token-rule" POST "/v1/token-rules" takes<TokenRule> gives<TokenRuleStored>;
+    LIST_TOKEN_RULES "list-token-rules" GET "/v1/token-rules" gives<Vec<Limited<TokenRule>>>;
+    ADD_TOKEN_RULE "add-token-rule" POST "/v1/token-rules" takes<Limited<TokenRule>> gives<TokenRuleStored>;
     DELETE_TOKEN_RULE "delete-token-rule" DELETE "/v1/token-rules/{name}" [NoContent];
     EXCHANGE_TOKEN "exchange-token" POST "/v1/token-exchange" takes<TokenExchange> gives<MadeToken>;
     AUDIT "audit" GET "/v1/audit" query<Audit> gives<Vec<AuditEntry>>;

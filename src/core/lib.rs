@@ -27,6 +27,7 @@ pub mod root;
 pub mod route_options;
 pub mod secret_value;
 pub mod shell_error;
+pub mod teams;
 pub mod terminal;
 pub mod time;
 pub mod trace;

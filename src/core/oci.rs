@@ -3,6 +3,7 @@
 //! An image is stored as several blobs. Each *layer* is an uncompressed tar archive. The *index* lists the layers and
 //! the configuration, so its hash identifies everything that an instance depends on.
 
+pub mod login;
 mod reference;
 
 use std::fmt;

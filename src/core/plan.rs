@@ -161,6 +161,8 @@ pub struct LaunchPlan {
     /// The launch fails if the keeper reads it after this time on the boot clock, because the node has given it up.
     #[n(42)]
     pub start_by: Option<Mono>,
+    #[cbor(n(43), default)]
+    pub teams: crate::teams::Teams,
 }
 
 /// A listening socket for a program. All instances of its service share it.
@@ -456,6 +458,7 @@ impl LaunchPlan {
             network: None,
             timeout_seconds: None,
             start_by: None,
+            teams: crate::teams::Teams::default(),
         }
     }
 

@@ -847,6 +847,7 @@ mod tests {
             secrets: Default::default(),
             built_with: Default::default(),
             chooses_order: false,
+            team: None,
         };
         revision.encode()
     }

@@ -1,12 +1,13 @@
 //! The body of a service revision: the complete, immutable result of one deploy, scale or stop. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, SecretName, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
 
+use crate::access::Grant;
 use crate::app::PartOf;
 use crate::document::{REVISION_LEN_MAX, RevisionId};
 use crate::failure::Failure;
@@ -102,6 +103,30 @@ pub struct Revision {
     /// service.
     #[cbor(n(23), default, skip_if = "std::ops::Not::not")]
     pub chooses_order: bool,
+    /// The last token with a scope that has changed the service. The record outlives the token.
+    #[n(24)]
+    pub team: Option<Team>,
+}
+
+/// The scope and the users of a token; see [`narun_core::teams`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Team {
+    #[n(0)]
+    pub scope: BTreeSet<String>,
+    #[n(1)]
+    pub run_as: BTreeSet<String>,
+}
+
+impl Team {
+    /// `None` for a grant without a scope, or one that can run no program.
+    pub fn of(Grant { scope, run_as, .. }: &Grant) -> Option<Self> {
+        (!scope.is_empty() && !run_as.is_empty()).then(|| Self { scope: scope.clone(), run_as: run_as.clone() })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        minicbor::to_vec(self).expect("encoding into memory cannot fail")
+    }
 }
 
 /// A volume of a specification. Each instance has its own data under it.
@@ -188,12 +213,12 @@ impl Revision {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// Drops the places and the failure if the revision would be too large with them. Every node then computes the
+    /// Drops the places, the team and the failure if the revision would be too large with them. Every node then computes the
     /// places itself.
     #[must_use]
     pub fn within_limit(mut self) -> Self {
         if (Self { number: u32::MAX, ..self.clone() }).encode().len() > REVISION_LEN_MAX {
-            self.places = None;
+            (self.places, self.team) = (None, None);
             self.observed.iter_mut().for_each(|observed| observed.failure = None);
         }
         self

@@ -133,6 +133,9 @@ pub struct Target {
     /// A target that 0.13.0 has added or changed has none.
     #[n(4)]
     pub recovery: Option<RecoveryKey>,
+    /// Patterns of the services and apps for which a token may use the target. Empty means all.
+    #[cbor(n(5), default, skip_if = "Vec::is_empty")]
+    pub users: Vec<String>,
 }
 
 /// The key to which the secrets that are limited to some nodes are encrypted too, so that any node can back them up.

@@ -112,7 +112,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     };
     let exec = sessions::Question::Exec {
         user: None,
-        grant: Some(narun_crdt::access::Grant::of(narun_crdt::access::Right::Operate)),
+        grant: Some(narun_crdt::access::Grant::of(narun_crdt::access::Right::Operate).into()),
         instance: InstanceId { service: ServiceName::new("web").unwrap(), index: 0 },
         job: None,
         command: vec!["sh".into()],

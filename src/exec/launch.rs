@@ -120,6 +120,8 @@ pub(crate) struct Start<'a> {
     pub(crate) scratch: Option<&'a Scratch>,
     /// The run's own network.
     pub(crate) network: Option<&'a NetworkHandle>,
+    /// Set for a run of a team on the host's network.
+    pub(crate) filter_handle: Option<&'a NetworkHandle>,
 }
 
 /// Why a program could not be started, with one variant for each launch step.
@@ -286,6 +288,7 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     }
     descriptors(start)?;
     umask(UMASK);
+    network::filter(start, &mut enforced)?;
     let main_pid = plan.probe().and_then(|probe| beside::own_number(probe.pid?));
     let place = match plan.probe() {
         Some(probe) => beside(start, probe)?,

@@ -68,6 +68,11 @@ impl NodeHandle {
         Self { token: Some(Arc::new(OnBehalf { id, grant, seen: Mutex::default() })), ..self.clone() }
     }
 
+    /// The handle for what the node does itself while it serves a token.
+    pub fn with_all_rights(&self) -> Self {
+        Self { token: None, ..self.clone() }
+    }
+
     /// The handle with the name that the revisions of its requests record.
     pub fn for_user(self, name: String) -> Self {
         Self { user: Some(name), ..self }

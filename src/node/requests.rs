@@ -320,7 +320,8 @@ requests! {
     }
     BTreeMap<Digest, Blob>: Response::Images(ImageResponse::Layers(all)) => all; { layers() = image(ImageRequest::Layers); }
     Login: Response::Images(ImageResponse::Login(login)) => login; {
-        registry_login(secret: SecretName, user: Option<ServiceName>) = image(ImageRequest::Login { secret, user });
+        registry_login(reference: Reference, user: Option<ServiceName>, is_job: bool) =
+            image(ImageRequest::Login { image: reference, user, is_job });
     }
     (): Response::Images(ImageResponse::Named) => (); {
         name_images(images: Vec<Image>, is_loaded: bool) = image(ImageRequest::Name { images, is_loaded });
@@ -348,6 +349,7 @@ requests! {
             Request::Snapshots(snapshots::Request::ReportDamage(target, started, damaged));
     }
     (): Response::BackupTargets(backups::Response::Done) => (); {
+        limit_backup_target(name: TargetName, users: Vec<String>) = target(backups::Request::Limit { name, users });
         put_backup_target(name: TargetName, may_replace: bool, sealed: Option<Box<backups::NewTarget>>) =
             target(backups::Request::Put { name, may_replace, sealed });
         schedule_backups(name: TargetName, expression: Option<String>, timezone: Option<String>, keep: Option<u32>) =

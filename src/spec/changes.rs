@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::ServiceSpec;
+use crate::dotenv::looks_secret;
 
 /// A field whose value changed. `None` means that the field is omitted.
 #[derive(serde::Serialize, Clone, PartialEq, Eq, Debug)]
@@ -16,7 +17,7 @@ pub struct Change {
 }
 
 impl ServiceSpec {
-    /// The differences from an earlier specification.
+    /// The differences from an earlier specification. Values that look like passwords are masked.
     pub fn changes_since(&self, before: &Self) -> Vec<Change> {
         let (old, new) = (Flat::of(before), Flat::of(self));
         let fields: BTreeSet<&String> = old.leaves.keys().chain(new.leaves.keys()).collect();
@@ -35,13 +36,30 @@ impl ServiceSpec {
                 after: Some(json!(after)),
             })
         });
-        fields.into_iter().map(change).filter(|change| change.before != change.after).chain(reordered).collect()
+        fields
+            .into_iter()
+            .map(change)
+            .filter(|change| change.before != change.after)
+            .map(masked)
+            .chain(reordered)
+            .collect()
     }
 
     /// Whether deploying this specification replaces the running instances of `before`.
     pub fn replaces(&self, before: &Self) -> bool {
         self.launch_hash_input() != before.launch_hash_input()
     }
+}
+
+/// Differences end up in the logs of CI systems.
+fn masked(mut change: Change) -> Change {
+    let variable = change.field.strip_prefix("env[").and_then(|rest| rest.strip_suffix("].value")).unwrap_or_default();
+    let is_secret = |value: &Value| value.as_str().is_some_and(|text| looks_secret(variable, text));
+    if change.before.iter().chain(&change.after).any(is_secret) {
+        change.before = change.before.map(|_| json!("(old value)"));
+        change.after = change.after.map(|_| json!("(new value)"));
+    }
+    change
 }
 
 /// A specification as values by path.

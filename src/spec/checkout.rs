@@ -10,8 +10,8 @@ use crate::fields::Shape::{Flag, Text, Whole};
 use crate::fields::{Field, field};
 use crate::mistake::Mistake;
 use crate::tree::{self, Node, shortened};
-use crate::words;
 use crate::workflow::recipe::Checkout;
+use crate::{RunMode, ServiceSpec, words};
 
 /// The default of `depth`.
 const DEPTH: u64 = 1;
@@ -85,16 +85,32 @@ pub(crate) fn write(checkout: &Checkout) -> Value {
     ]))
 }
 
+impl Checkout {
+    /// The repository without its user and password.
+    fn without_login(&self) -> String {
+        let Some((scheme, rest)) = self.repository.split_once("://") else { return self.repository.clone() };
+        let authority = rest.split('/').next().unwrap_or_default();
+        format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
+    }
+
+    /// Whether the URL has a password, or a token in the place of the user.
+    fn has_login(&self) -> bool {
+        self.repository.starts_with("http") && self.without_login() != self.repository
+    }
+}
+
+impl ServiceSpec {
+    pub fn hide_checkout_login(&mut self) {
+        if let RunMode::Job(job) = &mut self.mode {
+            job.checkout.iter_mut().filter(|it| it.has_login()).for_each(|it| it.repository = it.without_login());
+        }
+    }
+}
+
 /// The repository without its user and password, and the reference.
 impl fmt::Display for Checkout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.repository.split_once("://") {
-            Some((scheme, rest)) => {
-                let authority = rest.split('/').next().unwrap_or_default();
-                write!(f, "{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])?;
-            }
-            None => f.write_str(&self.repository)?,
-        }
+        f.write_str(&self.without_login())?;
         if self.reference.is_empty() { Ok(()) } else { write!(f, " at {}", self.reference) }
     }
 }

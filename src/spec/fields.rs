@@ -405,9 +405,10 @@ pub(crate) const FIELDS: &[Field] = &[
     ordinary("restart", Choice(&["always", "on-failure", "never"]), Word(&["always"]), "when to restart an instance"),
     ordinary("maxRestarts", Whole(0, RETRIES_MAX), Unlike, "restarts after consecutive failures; default: no limit")
         .since(0, 13),
-    field("health", Map(HEALTH), Unlike, "the health check")
-        .since(0, 7)
-        .class(Privileged("a health check's `address` other than loopback", privileges::probes_beyond_loopback)),
+    field("health", Map(HEALTH), Unlike, "the health check").since(0, 7).class(Privileged(
+        "a health check's `address` outside 127.0.0.0/16 and `::1`",
+        privileges::probes_beyond_loopback,
+    )),
     ordinary("rollback", Choice(&["auto", "never"]), Unlike, "whether a failed update is rolled back").since(0, 7),
     ordinary(
         "maxUnavailable",

@@ -1,7 +1,5 @@
 //! Whether two instances can run on one node at the same time. Pure.
 
-use narun_core::confinement::Protocol;
-
 use crate::ServiceSpec;
 use crate::health::{Health, Probe};
 use crate::traffic::Target;
@@ -26,7 +24,7 @@ impl ServiceSpec {
         let is_probed_at_number =
             matches!(self.health, Some(Health { probe: Probe::Http { port: 1.., .. } | Probe::Tcp { port: 1.. }, .. }));
         let uses_number = is_probed_at_number || self.traffic.routes.iter().any(|route| is_numbered(&route.target));
-        let has_fixed_port = self.fixed_ports().next().is_some() || (uses_number && !self.wants_own_network());
+        let has_fixed_port = !self.fixed_ports().is_empty() || (uses_number && !self.wants_own_network());
         match () {
             () if self.singleton => Some("it is a singleton"),
             () if has_fixed_port => Some("it has a fixed port"),
@@ -42,11 +40,7 @@ impl ServiceSpec {
 
     /// Whether both specifications need the same port of a host.
     pub fn shares_fixed_port(&self, other: &Self) -> bool {
-        self.fixed_ports().any(|port| other.fixed_ports().any(|theirs| theirs == port))
-    }
-
-    fn fixed_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
-        let ports = self.ports.iter().filter_map(|port| Some((port.protocol, port.port?)));
-        ports.chain(self.sockets.iter().map(|socket| (socket.protocol, socket.address.port())))
+        let theirs = other.fixed_ports();
+        self.fixed_ports().into_iter().any(|port| theirs.iter().any(|it| it.collides_with(port)))
     }
 }

@@ -3,9 +3,11 @@
 //! The field table classes each field. This module holds the tests of the privileged ones.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use narun_core::confinement::{Network, Reach};
+use narun_core::confinement::{Confinement, Network, Reach};
 use narun_core::root::default_capabilities;
+use narun_core::teams::is_of_connect;
 use narun_core::user::id_in_image;
 
 use crate::ServiceSpec;
@@ -48,14 +50,34 @@ pub fn privileged_settings() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().filter_map(|field| if let Class::Privileged(setting, _) = field.class { Some(setting) } else { None })
 }
 
-/// Only the host knows which groups a user has, so every `group` counts.
-pub(crate) fn has_group(spec: &ServiceSpec) -> bool {
-    spec.confinement.group.is_some()
+/// What a user has written in a Compose file to get a privileged setting, if that has another name there.
+pub fn compose_key(setting: &str) -> Option<&'static str> {
+    const KEYS: [(&str, &str); 6] = [
+        ("`group`", "the part of `user` after the colon"),
+        ("`capabilities`", "`cap_add`"),
+        ("`extraGroups`", "`group_add`"),
+        ("`seccomp: false`", "`security_opt`"),
+        ("`hostMounts`", "an absolute path in `volumes`"),
+        ("`externalVolumes`", "a volume with `external`"),
+    ];
+    KEYS.into_iter().find(|(own, _)| *own == setting).map(|(_, key)| key)
 }
 
-/// The node sends the request, so such a check could reach other hosts with the node's access.
+/// Only the host knows which groups a user has, so every `group` counts, except the one that the numeric user of an
+/// image has anyway.
+pub(crate) fn has_group(spec: &ServiceSpec) -> bool {
+    let Confinement { user, group, .. } = &spec.confinement;
+    let is_default = spec.container.image.is_some() && user == group && user.as_deref().and_then(id_in_image).is_some();
+    group.is_some() && !is_default
+}
+
+/// The node sends the request, so such a check could reach other hosts, or the `connect` of other
+/// services, with the node's access.
 pub(crate) fn probes_beyond_loopback(spec: &ServiceSpec) -> bool {
-    spec.http_request().and_then(|request| request.address).is_some_and(|address| !address.is_loopback())
+    spec.http_request().and_then(|request| request.address).is_some_and(|address| match address {
+        IpAddr::V4(address) => !address.is_loopback() || is_of_connect(address),
+        IpAddr::V6(address) => !address.is_loopback(),
+    })
 }
 
 /// A list that only drops some of an image's default capabilities does not count.

@@ -77,6 +77,7 @@ mod starts;
 mod states;
 mod supervision;
 mod surface;
+mod teams;
 mod telemetry;
 mod terminals;
 mod token_limits;

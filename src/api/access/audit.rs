@@ -16,6 +16,7 @@ use narun_engine::access::service_of_instance;
 use narun_ledger::workflow_run::Origin;
 use narun_node::audit::{Entry, Row};
 
+use crate::access::recording::REFUSED;
 use crate::access::rule::Rules;
 use crate::server::error::{ApiError, Params};
 use crate::state::{ApiState, State};
@@ -69,7 +70,8 @@ fn operations(rules: &Rules, pattern: &str) -> Result<BTreeSet<&'static str>, Re
         let action = rule.actions.unwrap_or_default().first();
         matches(pattern, rule.name) || action.is_some_and(|action| matches(pattern, action.word()))
     });
-    let found: BTreeSet<&str> = rules.map(|rule| rule.name).collect();
+    let found: BTreeSet<&str> =
+        rules.map(|rule| rule.name).chain(matches(pattern, REFUSED).then_some(REFUSED)).collect();
     match found.is_empty() && !matches(pattern, MISSING) {
         true => Err(Refusal::invalid(format!("unknown action `{pattern}`"))
             .hint("give a value of the column ACTION, such as `deploy`, or an action of tokens, such as `secret.*`")),
@@ -80,7 +82,7 @@ fn operations(rules: &Rules, pattern: &str) -> Result<BTreeSet<&'static str>, Re
 /// The names and IDs in an entry's subject. An instance also stands for its service.
 fn names(entry: &Entry) -> impl Iterator<Item = &str> {
     let is_instance = |word: &&str| word.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
-    let words = entry.subject.split(' ');
+    let words = entry.subject.split([' ', '/']);
     words.clone().chain(words.filter(is_instance).map(service_of_instance)).chain([entry.subject.as_str()])
 }
 
@@ -92,7 +94,8 @@ pub(crate) async fn changers(state: &ApiState, origins: &[Origin]) -> BTreeSet<S
     let is_cause = move |entry: &Entry| {
         let is_then =
             |at: Wall| at <= Wall(entry.at_ms).plus(CAUSED_BEFORE) && Wall(entry.at_ms) <= at.plus(CAUSED_AFTER);
-        origins.iter().any(|origin| is_then(origin.at) && names(entry).any(|name| name == origin.name))
+        entry.action != REFUSED
+            && origins.iter().any(|origin| is_then(origin.at) && names(entry).any(|name| name == origin.name))
     };
     let since = Wall(first.0.saturating_sub(CAUSED_BEFORE.as_millis() as u64));
     let rows = state.audit.list(since, usize::MAX, is_cause).await;

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use narun_client::wire::access::PAGE_SUFFIX;
 use narun_core::refusal::{Refusal, RefusalCode};
-use narun_crdt::access::{Action, Grant, Right, Token};
+use narun_crdt::access::{Action, Grant, Named, Right, Token};
 use narun_engine::access::{Affected, Object, authorize, service_of_instance};
 
 use crate::access::rule::Rule;
@@ -47,8 +47,8 @@ impl Access {
     }
 
     /// Whether a name is in the caller's scope.
-    pub(crate) fn covers(&self, name: &str) -> bool {
-        self.grant().is_none_or(|grant| grant.covers(name))
+    pub(crate) fn covers(&self, kind: Named, name: &str) -> bool {
+        self.grant().is_none_or(|grant| grant.covers(kind, name))
     }
 
     pub(crate) fn is_admin(&self) -> bool {

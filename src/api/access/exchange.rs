@@ -17,7 +17,7 @@ use narun_engine::access::oidc::{self, Claims};
 use narun_sys::clock;
 
 use super::jwt::Jwt;
-use super::tokens::{grant_of, issue};
+use super::tokens::{grant_of, issue, limits_of};
 use crate::access::caller::{Access, Detail, Subject};
 use crate::access::issuers::Issuers;
 use crate::names::service_name;
@@ -28,8 +28,8 @@ use crate::state::{ApiState, State};
 const NOTED_CLAIMS: [&str; 7] = ["sub", "actor", "user_login", "run_id", "job_id", "sha", "jti"];
 
 /// `GET /v1/token-rules`
-pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::TokenRule>> {
-    let shown = |(name, rule): (&ServiceName, &TokenRule)| wire::TokenRule {
+pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::Limited<wire::TokenRule>>> {
+    let base = |name: &ServiceName, rule: &TokenRule| wire::TokenRule {
         name: name.to_string(),
         issuer: rule.issuer.clone(),
         audience: Some(rule.audience.clone()),
@@ -40,18 +40,24 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<wire::TokenR
         allow: rule.grant.allow.iter().cloned().collect(),
         ttl_seconds: rule.ttl_seconds,
     };
+    let shown = |(name, rule): (&ServiceName, &TokenRule)| wire::Limited {
+        base: base(name, rule),
+        hosts: rule.grant.limits.hosts.iter().cloned().collect(),
+        max_memory_mb: rule.grant.limits.memory_mb,
+    };
     Json(state.node.view().token_rules.iter().map(shown).collect())
 }
 
 /// `POST /v1/token-rules`
 pub(crate) async fn put(
     State(state): State<ApiState>,
-    Body(asked): Body<wire::TokenRule>,
+    Body(asked): Body<wire::Limited<wire::TokenRule>>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<TokenRuleStored>), ApiError> {
     let detail = Detail(serde_json::to_string(&asked).unwrap_or_default());
-    let wire::TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, ttl_seconds } = asked;
+    let wire::TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, ttl_seconds } = asked.base;
+    let limits = limits_of(&asked.hosts, asked.max_memory_mb);
     let audience = audience.unwrap_or_else(|| wire::audience_of(&state.node.view().me.cluster));
-    let (grant, created) = (grant_of(&role, run_as, scope, allow)?, Wall(0));
+    let (grant, created) = (grant_of(&role, run_as, scope, allow, limits)?, Wall(0));
     super::tokens::check_users(&grant).await?;
     let rule = TokenRule { issuer, audience: audience.clone(), claims, grant, ttl_seconds, created };
     let changed = state.node.put_token_rule(service_name(&name)?, rule).await?;

@@ -17,6 +17,7 @@ pub(crate) mod gate;
 pub mod identity;
 pub mod issuers;
 mod jwt;
+pub(crate) mod recording;
 mod revocations;
 pub(crate) mod rule;
 pub mod sign_in;
@@ -38,16 +39,20 @@ use narun_spec::unescaped;
 
 use crate::access::caller::{Detail, Subject};
 use crate::access::gate::{Gate, HOOK};
+use crate::access::recording::RecordedBody;
 use crate::access::rule::Rule;
-use crate::server::error::ApiError;
+use crate::server::error::{ApiError, NotAllowed};
 use crate::server::peer::{Caller, Origin};
 use crate::state::Ending;
 use authentication::refused;
 
+/// The subject of an action that names no object.
+const WHOLE_CLUSTER: &str = "cluster";
+
 /// Numbers the requests of this process for the log.
 static REQUESTS: AtomicU64 = AtomicU64::new(1);
 
-/// Middleware that rejects unauthorized requests and audits the others.
+/// Middleware that rejects unauthorized requests, and writes the audit log.
 #[tracing::instrument(name = "request", skip_all, fields(id = REQUESTS.fetch_add(1, Ordering::Relaxed), operation))]
 pub(crate) async fn guard(
     axum::extract::State(gate): axum::extract::State<Arc<Gate>>,
@@ -75,10 +80,13 @@ pub(crate) async fn guard(
         Ok(access) => access,
         Err(refusal) => return refused(refusal),
     };
+    let state = gate.state.acting_for(access.clone());
     if let Err(refusal) = access.check(rule, &named) {
+        gate.note_refusal(&state, rule.name, named, &refusal.message).await;
         return ApiError(refusal).into_response();
     }
-    let state = gate.state.acting_for(access.clone());
+    let (uri, body) = (request.uri().clone(), rule.notes_body.then(RecordedBody::default));
+    body.iter().for_each(|body| drop(request.extensions_mut().insert(body.clone())));
     request.extensions_mut().insert(state.clone());
     let ended = access.token.as_ref().map(|held| held.ended.clone());
     if let Some(ended) = &ended {
@@ -103,11 +111,18 @@ pub(crate) async fn guard(
     }
     tracing::debug!(status = response.status().as_u16(), "responded");
     let is_done = response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    if rule.is_noted && is_done && !is_repeated {
+    if let Some(NotAllowed(why)) = response.extensions().get() {
+        // An object that is not in the path is in the message, between backquotes.
+        let subject = if named.is_empty() { why.split('`').nth(1).unwrap_or_default().to_owned() } else { named };
+        gate.note_refusal(&state, rule.name, subject, why).await;
+    } else if rule.is_noted && is_done && !is_repeated {
+        let named = if named.is_empty() { WHOLE_CLUSTER.to_owned() } else { named };
         let subject = response.extensions().get::<Subject>().map_or(Some(named), |subject| subject.0.clone());
-        let detail = response.extensions().get::<Detail>().map(|detail| detail.0.clone()).unwrap_or_default();
+        let own = response.extensions().get::<Detail>().map(|detail| detail.0.clone());
         if let Some(subject) = subject {
-            state.note(rule.name, subject, detail).await;
+            state
+                .note(rule.name, subject, own.unwrap_or_else(|| recording::described(uri.query(), body.as_ref())))
+                .await;
         }
     }
     response

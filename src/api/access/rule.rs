@@ -15,11 +15,14 @@ pub(crate) struct Rule {
     pub(crate) object: Option<&'static str>,
     /// Whether successful requests are recorded in the audit log.
     pub(crate) is_noted: bool,
+    /// Whether the entry has the request's body, and not only its query.
+    pub(crate) notes_body: bool,
 }
 
 impl Rule {
     /// The rule for a path or method that does not exist.
-    pub(crate) const UNKNOWN: Self = Self { name: "", actions: Some(ANY_TOKEN), object: None, is_noted: false };
+    pub(crate) const UNKNOWN: Self =
+        Self { name: "", actions: Some(ANY_TOKEN), object: None, is_noted: false, notes_body: false };
 
     /// The role that the route requires.
     #[cfg(test)]

@@ -6,11 +6,11 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 
-use narun_client::wire::access::{MadeToken, NewToken, Token};
+use narun_client::wire::access::{Limited, MadeToken, NewToken, Token};
 use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
-use narun_crdt::access::{Bearer, Grant, Right};
+use narun_crdt::access::{Bearer, Grant, Limits, Right};
 use narun_engine::input::{self};
 use narun_sys::clock;
 
@@ -32,6 +32,8 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Token>> {
         created: view.token.created.to_string(),
         expires: view.token.expires.to_string(),
         valid: view.token.expires > now,
+        hosts: view.token.limits.hosts.iter().cloned().collect(),
+        max_memory_mb: view.token.limits.memory_mb,
     });
     Json(tokens.collect())
 }
@@ -39,11 +41,12 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Token>> {
 /// `POST /v1/tokens`
 pub(crate) async fn create(
     State(state): State<ApiState>,
-    Body(asked): Body<NewToken>,
+    Body(asked): Body<Limited<NewToken>>,
 ) -> Result<(Extension<Subject>, Extension<Detail>, Json<MadeToken>), ApiError> {
     let detail = Detail(serde_json::to_string(&asked).unwrap_or_default());
-    let NewToken { holder, role, run_as, scope, allow, ttl_seconds } = asked;
-    let (grant, ttl) = (grant_of(&role, run_as, scope, allow)?, Duration::from_secs(ttl_seconds));
+    let NewToken { holder, role, run_as, scope, allow, ttl_seconds } = asked.base;
+    let limits = limits_of(&asked.hosts, asked.max_memory_mb);
+    let (grant, ttl) = (grant_of(&role, run_as, scope, allow, limits)?, Duration::from_secs(ttl_seconds));
     check_users(&grant).await?;
     let made = issue(&state, holder.clone(), grant, None, ttl).await?;
     Ok((Extension(Subject(Some(format!("{} for {holder}", made.id)))), Extension(detail), Json(made)))
@@ -68,6 +71,7 @@ pub(crate) fn grant_of(
     run_as: Vec<String>,
     scope: Vec<String>,
     allow: Vec<String>,
+    limits: Limits,
 ) -> Result<Grant, Refusal> {
     let right = Right::of_word(role).ok_or_else(|| {
         let words: Vec<String> = Right::ALL.iter().map(|right| format!("`{}`", right.word())).collect();
@@ -75,7 +79,11 @@ pub(crate) fn grant_of(
     })?;
     let set = |texts: Vec<String>| texts.iter().map(|text| text.trim().to_owned()).collect();
     let allow = set(allow.iter().map(|action| action.to_ascii_lowercase()).collect());
-    Ok(Grant { right, run_as: set(run_as), scope: set(scope), allow })
+    Ok(Grant { run_as: set(run_as), scope: set(scope), allow, limits, ..Grant::of(right) })
+}
+
+pub(crate) fn limits_of(hosts: &[String], memory_mb: Option<u64>) -> Limits {
+    Limits { hosts: hosts.iter().map(|it| it.trim().trim_end_matches('.').to_ascii_lowercase()).collect(), memory_mb }
 }
 
 /// Creates a token. `rule` is the rule that issues it, if any.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
+use narun_crdt::access::Named;
 use narun_engine::view::{ServiceView, View};
 use narun_spec::workflow::outline::Outline;
 
@@ -15,7 +16,7 @@ const OUTSIDE: &str = "(outside the scope)";
 /// The names that a caller may see, followed by [`OUTSIDE`] if there are others.
 pub(crate) fn visible<'a>(access: &Access, names: impl IntoIterator<Item = &'a ServiceName>) -> Vec<String> {
     let (mut seen, hidden): (Vec<_>, Vec<_>) =
-        names.into_iter().map(ToString::to_string).partition(|name| access.covers(name));
+        names.into_iter().map(ToString::to_string).partition(|name| access.covers(Named::Service, name));
     seen.extend(hidden.first().map(|_| OUTSIDE.to_owned()));
     seen
 }

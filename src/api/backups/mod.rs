@@ -116,10 +116,25 @@ pub(crate) async fn schedule(
 ) -> Result<Json<BackupTarget>, ApiError> {
     let name = parse_name::<TargetName>(&name)?;
     state.node.schedule_backups(name.clone(), schedule, timezone, keep).await?;
+    changed(&state, &name)
+}
+
+/// `POST /v1/backup-targets/{name}/limit`
+pub(crate) async fn limit(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(BackupTargetLimit { users }): Body<BackupTargetLimit>,
+) -> Result<Json<BackupTarget>, ApiError> {
+    let name = parse_name::<TargetName>(&name)?;
+    state.node.limit_backup_target(name.clone(), users).await?;
+    changed(&state, &name)
+}
+
+fn changed(state: &ApiState, name: &TargetName) -> Result<Json<BackupTarget>, ApiError> {
     let view = state.node.view();
     let known =
-        view.backup_targets.get(&name).ok_or_else(|| Refusal::invalid(format!("`{name}` was deleted meanwhile")))?;
-    Ok(Json(told(&view, &name, known)))
+        view.backup_targets.get(name).ok_or_else(|| Refusal::invalid(format!("`{name}` was deleted meanwhile")))?;
+    Ok(Json(told(&view, name, known)))
 }
 
 /// `DELETE /v1/backup-targets/{name}`
@@ -324,6 +339,7 @@ fn told(view: &View, name: &TargetName, known: &TargetView) -> BackupTarget {
         schedule: target.schedule.as_ref().map(|timing| timing.expression.clone()),
         timezone: target.schedule.as_ref().map(|timing| timing.timezone.clone()),
         keep: target.keep,
+        users: target.users.clone(),
         next_at: known.next_attempt(name).map(|(at, _)| at.to_string()),
         backups: history.backups.iter().map(backup).collect(),
         last_run: history.last.as_ref().map(|run| BackupRun {

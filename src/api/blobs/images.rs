@@ -7,6 +7,7 @@ use axum::Json;
 use narun_client::wire::Image;
 use narun_core::ids::{BlobHash, NodeName};
 use narun_core::oci::PREFIX;
+use narun_crdt::access::Named;
 use narun_engine::blobs::containers::ListedImage;
 use narun_engine::view::View;
 
@@ -25,7 +26,8 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Image
 /// `None` if only names outside the caller's scope have the image.
 fn container_row(view: &View, access: &Access, listed: ListedImage) -> Option<Image> {
     let ListedImage { image, since, used_by, is_named } = listed;
-    let used_by: Vec<String> = used_by.iter().map(ToString::to_string).filter(|name| access.covers(name)).collect();
+    let used_by: Vec<String> =
+        used_by.iter().map(ToString::to_string).filter(|name| access.covers(Named::Service, name)).collect();
     let container = image.container.as_ref().filter(|_| is_named || !used_by.is_empty())?;
     let has_all = |node: &&NodeName| container.blobs().all(|blob| view.copies.of(&blob.hash).contains(node));
     Some(Image {

@@ -17,6 +17,7 @@ use narun_core::ids::BlobHash;
 use narun_core::refusal::Refusal;
 use narun_core::shell_error::ShellError;
 use narun_core::{oci, temporary};
+use narun_crdt::access::Named;
 use narun_engine::blobs::references::{Reference, Referred, Release};
 use narun_engine::view::{NodeStatus, NodeView};
 use narun_node::stores::StoreReport;
@@ -130,9 +131,13 @@ async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal
         let containers = revisions.filter_map(|image| image.container.as_deref());
         let containers: BTreeSet<String> = containers.map(|it| format!("{}{}", oci::PREFIX, it.reference)).collect();
         for blob in known.values_mut() {
-            blob.references.retain(|one| reference(one).name.is_some_and(|name| scope.covers(&name)));
+            blob.references.retain(|one| match one {
+                Reference::Revision(name, ..) => scope.covers(Named::Service, name.as_str()),
+                Reference::File(name) => scope.covers(Named::Input, name.as_str()),
+                other => reference(other).name.is_some_and(|name| scope.covers(Named::Other, &name)),
+            });
             blob.images.retain(|name| images.contains(name) || containers.contains(name));
-            blob.files.retain(|name| scope.covers(name));
+            blob.files.retain(|name| scope.covers(Named::Input, name));
         }
         known.retain(|_, blob| !blob.references.is_empty());
         return Ok(known);

@@ -6,6 +6,7 @@ use narun_client::wire::impact::{Consequence, Impact, ImpactWanted};
 use narun_client::wire::states::Operation as Wanted;
 use narun_core::ids::{FileName, SecretName};
 use narun_core::refusal::Refusal;
+use narun_crdt::access::Named;
 use narun_crdt::doc_kind::DocKind;
 use narun_engine::impact::{self, Operation};
 
@@ -35,8 +36,8 @@ pub(crate) async fn show(
     let all = state.node.impact(operation).await?;
     let visible = all.into_iter().filter(|one| match one.kind {
         // The subject of a volume starts with its instance.
-        impact::Kind::Volume => state.access.covers(&name),
-        _ => state.access.covers(&one.subject),
+        impact::Kind::Volume => state.access.covers(Named::Service, &name),
+        _ => state.access.covers(Named::of(one.kind.word()), &one.subject),
     });
     Ok(Json(Impact { consequences: visible.map(consequence_of).collect() }))
 }

@@ -53,7 +53,9 @@ pub(crate) async fn page(state: &ApiState, query: JobQuery) -> Result<JobPage, R
         answer => Err(refused(state, &answer, "cannot look up jobs").await),
     };
     let Some(scope) = state.access.scope() else { return ask(query).await };
-    let is_visible = |job: &Job| spec_of(&job.new.body).is_ok_and(|spec| scope.covers(spec.name.as_str()));
+    let is_visible = |job: &Job| {
+        spec_of(&job.new.body).is_ok_and(|spec| narun_engine::access::Object::of_job(&spec).is_in_scope(scope))
+    };
     let (mut page, limit) = (ask(query.clone()).await?, query.limit as usize);
     page.jobs.retain(is_visible);
     while page.jobs.len() < limit && page.next.is_some() {

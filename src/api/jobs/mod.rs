@@ -23,6 +23,7 @@ use narun_client::wire::jobs::{self as wire, CHANGED_HEADER, JobDeleted, JobWait
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::access::{Action, Named};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
 use narun_describe::images::image_ref;
@@ -136,7 +137,13 @@ pub(crate) async fn spec(
     Path(id): Path<String>,
 ) -> Result<Json<wire::NewJob>, ApiError> {
     let job = find(&state, &id).await?;
-    let (revision, spec) = (revision_of(&job.new.body)?, spec_of(&job.new.body)?);
+    let (revision, mut spec) = (revision_of(&job.new.body)?, spec_of(&job.new.body)?);
+    // A caller that may submit the job again needs the whole URL, and could read it from within the job.
+    let may_run = state.access.grant().is_none_or(|grant| grant.permits(Action::JobRun));
+    if spec.checkout().is_some() && !(may_run && state.authorize(Intent::UseJob(Box::new(spec.clone()))).await.is_ok())
+    {
+        spec.hide_checkout_login();
+    }
     let file = |file: &Pinned| NewFile {
         links: false,
         name: file.name.to_string(),
@@ -348,7 +355,7 @@ pub(crate) async fn delete(
 /// `GET /v1/queues`
 pub(crate) async fn queues(State(state): State<ApiState>) -> Result<Json<Vec<Queue>>, ApiError> {
     let all = all_queues(&state).await?;
-    Ok(Json(all.into_iter().filter(|queue| state.access.covers(&queue.queue)).collect()))
+    Ok(Json(all.into_iter().filter(|queue| state.access.covers(Named::Other, &queue.queue)).collect()))
 }
 
 /// `POST /v1/queues/{name}`

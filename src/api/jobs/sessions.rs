@@ -19,6 +19,7 @@ use narun_client::wire::sessions::{At, FirstTold, JobEvent, JobEvents, NewExec, 
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::terminal::{SIDE_MAX, Size};
+use narun_crdt::access::Grant;
 use narun_describe::words::nearest;
 use narun_engine::access::Intent;
 use narun_engine::compat::Feature;
@@ -29,6 +30,7 @@ use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, JobBody, JobState};
 use narun_node::logs::parse_instance;
 use narun_node::sessions::{Answer, Keys, Question, Session, Typed};
+use narun_spec::ServiceSpec;
 
 use super::follow::{Followed, Heard};
 use super::screen::Drawn;
@@ -259,9 +261,15 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         Some(_) => super::name_and_id(&find(state, &new.instance).await?),
         None => new.instance.clone(),
     };
-    let words = user.iter().flat_map(|user| ["--user", user, "--"]).chain(new.command.iter().map(String::as_str));
+    let of_service = view.service(instance.service.as_str()).map(|it| ServiceSpec::clone(&it.current.spec));
+    let spec = job.as_ref().map(spec_of).transpose()?.or(of_service);
+    let secrets = spec.iter().flat_map(|spec| spec.secrets()).cloned().collect();
+    let shown = crate::access::recording::redacted(state, &new.command, &secrets).await;
+    let words = user.iter().flat_map(|user| ["--user", user, "--"]).chain(shown.iter().map(String::as_str));
     state.note("exec", subject, super::quoted(words)).await;
-    let (command, env, grant) = (new.command, new.env.into_iter().collect(), state.access.grant().cloned());
+    // The parts of a grant are not encoded, and the other node checks only the name of a service.
+    let grant = state.access.grant().map(|it| Box::new(Grant { scope: &it.scope | &it.parts, ..it.clone() }));
+    let (command, env) = (new.command, new.env.into_iter().collect());
     let question = Question::Exec { instance, job, command, env, terminal, grant, user };
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {

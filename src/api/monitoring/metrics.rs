@@ -22,6 +22,7 @@ use narun_client::wire::events::Event;
 use narun_core::ids::{InstanceId, ServiceName, WorkflowName};
 use narun_core::time::Wall;
 use narun_core::traffic::RouteStatistics;
+use narun_crdt::access::Named;
 use narun_engine::view::{InstanceState, View};
 use narun_exec::usage::Usage;
 use narun_ledger::job::{JobState, QueueCounts};
@@ -91,9 +92,10 @@ impl Default for Metrics {
 pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) -> impl IntoResponse {
     let text = current(&state).await;
     let text = match state.access.scope() {
-        Some(scope) => {
-            text.split_inclusive('\n').filter(|line| names_in(line).all(|name| scope.covers(name))).collect()
-        }
+        Some(scope) => text
+            .split_inclusive('\n')
+            .filter(|line| names_in(line).all(|(kind, name)| scope.covers(Named::of(kind), name)))
+            .collect(),
         None => text,
     };
     let accepted = headers.get(ACCEPT).and_then(|accepted| accepted.to_str().ok()).unwrap_or_default();
@@ -117,10 +119,10 @@ pub(super) async fn current(state: &ApiState) -> String {
 }
 
 /// The services, schedules, workflows and queues that the labels of a sample name.
-fn names_in(line: &str) -> impl Iterator<Item = &str> {
+fn names_in(line: &str) -> impl Iterator<Item = (&str, &str)> {
     let labels = line.split(['{', ',']).skip(1).filter_map(|label| label.split_once("=\""));
     let named = labels.filter(|(key, _)| ["service", "schedule", "workflow", "queue"].contains(key));
-    named.filter_map(|(_, rest)| rest.split('"').next())
+    named.filter_map(|(kind, rest)| Some((kind, rest.split('"').next()?)))
 }
 
 /// Converts OpenMetrics to the older Prometheus text format, in which a counter is named like its samples.

@@ -13,6 +13,7 @@ use data_encoding::BASE64;
 
 use narun_client::wire::{NewSecret, Part, Secret, SecretDeleted, SecretDeletion, SecretRenewed, SecretStored};
 use narun_core::ids::{NodeName, SecretName, ServiceName};
+use narun_core::oci::login::{self, LoginName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::secret_value::{SecretValue, VALUE_LEN_MAX};
 use narun_engine::input::{self};
@@ -148,8 +149,15 @@ fn new_secret(asked: &NewSecret) -> Result<input::NewSecret, Refusal> {
 
 fn told(view: &View, secret: &SecretView, access: &Access) -> Secret {
     let routed: Vec<_> = crate::certificates::using(view, &secret.name).flat_map(|host| &host.services).collect();
-    let has_it =
-        |it: &&Arc<ServiceView>| it.current.spec.secrets().contains(&secret.name) || routed.contains(&&it.name);
+    let is_login = LoginName::of_secret(secret.name.as_str()).is_some();
+    let pulls_with_it = |service: &ServiceView| {
+        let (all, image) =
+            (view.secrets.iter().map(|it| (&it.name, &it.services)), &service.current.spec.container.image);
+        image.as_ref().and_then(|image| login::select(all, image, Some(&service.name))) == Some(&secret.name)
+    };
+    let has_it = |it: &&Arc<ServiceView>| {
+        it.current.spec.uses_secret(&secret.name) || routed.contains(&&it.name) || (is_login && pulls_with_it(it))
+    };
     Secret {
         name: secret.name.to_string(),
         description: secret.description.clone(),

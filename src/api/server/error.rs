@@ -36,11 +36,16 @@ impl From<narun_snapshots::Error> for ApiError {
     }
 }
 
+/// Response extension with the reason for which a caller was not allowed something.
+#[derive(Clone)]
+pub(crate) struct NotAllowed(pub(crate) String);
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let Refusal { code, message, hint } = self.0;
+        let refused = (code == RefusalCode::NotAllowed).then(|| axum::Extension(NotAllowed(message.clone())));
         let error = ErrorWords { code: code.word().to_owned(), message, hint };
-        (status(code), Json(ErrorBody { error })).into_response()
+        (status(code), refused, Json(ErrorBody { error })).into_response()
     }
 }
 
@@ -66,6 +71,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
         let refused = |refusal: Refusal| ApiError(refusal).into_response();
+        let recorded = request.extensions().get::<crate::access::recording::RecordedBody>().cloned();
         let (mut body, mut bytes, mut len) = (request.into_body(), Vec::new(), 0);
         while let Some(frame) = body.frame().await {
             let frame =
@@ -85,6 +91,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
             return Err(response);
         }
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
+        recorded.inspect(|it| drop(it.0.set(bytes.to_vec())));
         // serde would accept an array as the fields of a struct, in order.
         if !bytes.trim_ascii_start().starts_with(b"{") {
             return Err(refused(Refusal::invalid("the request body must be a JSON object")));

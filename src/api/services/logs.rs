@@ -13,6 +13,7 @@ use narun_client::wire::{self, LogEvent, LogLine};
 use narun_core::ids::{NodeName, ServiceName, job_digits, job_service};
 use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
 use narun_core::refusal::Refusal;
+use narun_crdt::access::Named;
 use narun_engine::access::{Affected, Object, authorize};
 use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, requested_service};
 
@@ -86,7 +87,8 @@ fn no_service(state: &ApiState, name: &ServiceName) -> String {
     let view = state.node.view();
     let apps = view.apps.all.values().filter(|app| app.name.as_str() == name.as_str());
     let parts = apps.flat_map(|app| &app.current.revision.parts).map(|part| part.service.as_str());
-    let parts: Vec<String> = parts.filter(|part| state.access.covers(part)).map(|part| format!("`{part}`")).collect();
+    let parts: Vec<String> =
+        parts.filter(|part| state.access.covers(Named::Service, part)).map(|part| format!("`{part}`")).collect();
     match parts.is_empty() {
         true => format!("no service `{name}` in the catalog; showing its retained output, if any"),
         false => format!("`{name}` is an app; name one of its services: {}", parts.join(", ")),
@@ -117,13 +119,14 @@ async fn visible(state: &ApiState, query: &LogQuery) -> Result<impl Fn(&LogItem)
     let scope = access.clone();
     let covers = move |name: &ServiceName| match job_digits(name) {
         Some(_) => access.scope().is_none() || jobs.contains(name),
-        None => access.covers(name.as_str()),
+        None => access.covers(Named::Service, name.as_str()),
     };
     Ok(move |item: &LogItem| match item {
         LogItem::Line(LogRecord { instance, line, .. }) | LogItem::Piece(LogRecord { instance, line, .. })
             if instance.service.as_str() == PROXY_SERVICE =>
         {
-            scope.scope().is_none() || requested_service(&line.bytes).is_some_and(|name| scope.covers(name))
+            scope.scope().is_none()
+                || requested_service(&line.bytes).is_some_and(|name| scope.covers(Named::Service, name))
         }
         LogItem::Line(LogRecord { instance, .. })
         | LogItem::Piece(LogRecord { instance, .. })

@@ -21,6 +21,7 @@ use narun_client::wire::terraform::{
 use narun_core::ids::{BlobHash, SecretName, StateName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
+use narun_crdt::access::Named;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::state::{STATE_LEN_MAX, StateContent, Version};
 use narun_engine::input::NewSecret;
@@ -38,7 +39,7 @@ use file::{Outline, check_word};
 /// `GET /v1/states`
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<TerraformState>>, ApiError> {
     let mut states = described(&state, None).await?;
-    states.retain(|one| state.access.covers(&one.name));
+    states.retain(|one| state.access.covers(Named::Other, &one.name));
     states.iter_mut().for_each(|one| one.versions.truncate(1));
     Ok(Json(states))
 }

@@ -143,6 +143,7 @@ pub(crate) async fn snapshot_content(
         .into());
     }
     let (snapshot, path) = open(&state, &id, &wanted).await?;
+    let of = crate::snapshots::find(&state, &id, wanted.volume.as_deref())?.snapshot;
     let content = produce(move |sink| {
         let written = match format {
             SnapshotFormat::Raw => snapshot.read_file(&path, sink),
@@ -152,7 +153,9 @@ pub(crate) async fn snapshot_content(
         };
         written.map_err(of_snapshot)
     });
-    respond(&state, content).await
+    let mut response = respond(&state, content).await?;
+    response.extensions_mut().insert(crate::access::caller::Subject(Some(format!("{} {}", of.volume, of.id))));
+    Ok(response)
 }
 
 async fn open(state: &ApiState, id: &str, wanted: &SnapshotFilesWanted) -> Result<(Snapshot, PathBuf), Refusal> {

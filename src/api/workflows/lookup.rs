@@ -1,6 +1,7 @@
 //! Finds workflows, and their runs in the ledger. Wiring.
 
 use narun_core::refusal::Refusal;
+use narun_crdt::access::Named;
 use narun_describe::words::nearest;
 use narun_engine::view::{View, WorkflowView};
 use narun_ledger::job::PAGE_MAX;
@@ -38,7 +39,7 @@ pub(crate) async fn page(state: &ApiState, query: WorkflowRunQuery) -> Result<Wo
         answer => Err(refused(state, &answer, "cannot look up runs").await),
     };
     let Some(scope) = state.access.scope() else { return ask(query).await };
-    let is_visible = |run: &WorkflowRun| scope.covers(run.new.workflow.as_str());
+    let is_visible = |run: &WorkflowRun| scope.covers(Named::Other, run.new.workflow.as_str());
     let (mut page, limit) = (ask(query.clone()).await?, query.limit as usize);
     page.workflow_runs.retain(is_visible);
     while page.workflow_runs.len() < limit && page.next.is_some() {

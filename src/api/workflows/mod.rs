@@ -74,9 +74,9 @@ pub(crate) async fn deploy(
 }
 
 fn deployer_of(
-    WorkflowDeployer { token_id, role, run_as, scope, allow }: WorkflowDeployer,
+    WorkflowDeployer { token_id, role, run_as, scope, allow, hosts, max_memory_mb }: WorkflowDeployer,
 ) -> Result<Deployer, Refusal> {
-    let grant = tokens::grant_of(&role, run_as, scope, allow)?;
+    let grant = tokens::grant_of(&role, run_as, scope, allow, tokens::limits_of(&hosts, max_memory_mb))?;
     grant.check().map_err(|(message, _)| Refusal::invalid(format!("`deployer`: {message}")))?;
     match token_id.len() <= TOKEN_ID_LEN_MAX && token_id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         true => Ok(Deployer { token_id, grant }),
@@ -93,6 +93,8 @@ fn shown_deployer(Deployer { token_id, grant }: &Deployer, access: &Access) -> O
         run_as,
         scope,
         allow,
+        hosts: grant.limits.hosts.iter().cloned().collect(),
+        max_memory_mb: grant.limits.memory_mb,
     })
 }
 

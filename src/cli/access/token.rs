@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use narun_client::wire::access::{self, MadeToken, NewToken};
+use narun_blobs::limits::Limit;
+use narun_client::wire::access::{self, Limited, MadeToken, NewToken};
 use narun_crdt::access::{Action, Right, matches};
 
 use super::token_rule::{Exchange, Rule};
@@ -39,7 +40,7 @@ pub(crate) enum Token {
 #[command(after_long_help = "\
 Examples:
   narun token create --for prometheus --role read --ttl 365d
-  narun token create --for ci --role operate --run-as app --scope 'shop-*'
+  narun token create --for ci --role operate --run-as app --scope 'shop,shop-*'
   narun token create --for forge --allow workflow.run --scope release
   NARUN_TOKEN=$(narun token create --for me --role admin) narun --api https://n1.example:7471 status")]
 pub(crate) struct Create {
@@ -60,16 +61,31 @@ pub(super) struct Permissions {
     role: Option<String>,
     /// User that an `operate` token may run programs as; can be repeated
     #[arg(long, value_name = "USER")]
-    pub(super) run_as: Vec<String>,
+    run_as: Vec<String>,
     /// Limit the token to these names, in which `*` stands for any text; can be repeated
     ///
     /// The scope applies to services, schedules, jobs, queues, workflows, secrets, shared files and volumes, and to
     /// their logs, events and metrics.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
-    pub(super) scope: Vec<String>,
+    scope: Vec<String>,
     /// Limit the token to these actions, such as `workflow.run` or `job.*`; can be repeated
     #[arg(long, value_name = "ACTION", value_delimiter = ',', long_help = actions_help())]
-    pub(super) allow: Vec<String>,
+    allow: Vec<String>,
+    /// Limit new routes to these hosts, in which `*` stands for any text; can be repeated
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    hosts: Vec<String>,
+    /// Limit the memory of all services in the scope together, such as `4G`
+    #[arg(long, value_name = "SIZE", value_parser = mebibytes)]
+    max_memory: Option<u64>,
+}
+
+/// A number without a unit counts MiB, like `memoryMB`.
+fn mebibytes(text: &str) -> Result<u64, String> {
+    match text.parse().map_err(|_| Limit::size(text)) {
+        Ok(mebibytes) => Ok(mebibytes),
+        Err(Ok(Limit::At(bytes))) => Ok(bytes >> 20),
+        Err(_) => Err("expected a size, such as `512M` or `4G`".to_owned()),
+    }
 }
 
 fn actions_help() -> String {
@@ -81,7 +97,13 @@ fn actions_help() -> String {
 }
 
 impl Permissions {
-    pub(super) fn role(&self) -> String {
+    /// Adds the limits to what `base` makes of the role, the users, the scope and the actions.
+    pub(super) fn limited<T>(self, base: impl FnOnce(String, [Vec<String>; 3]) -> T) -> Limited<T> {
+        let (role, Self { run_as, scope, allow, hosts, max_memory, role: _ }) = (self.role(), self);
+        Limited { base: base(role, [run_as, scope, allow]), hosts, max_memory_mb: max_memory }
+    }
+
+    fn role(&self) -> String {
         let named =
             |action: &&Action| self.allow.iter().any(|pattern| matches(&pattern.trim().to_lowercase(), action.word()));
         let needs = |right: &Right| Action::ALL.iter().filter(named).any(|action| action.right() == *right);
@@ -97,7 +119,8 @@ pub(super) fn whole_seconds(time: Duration) -> u64 {
 
 /// List all tokens
 ///
-/// Columns and JSON keys: id, holder, role, run_as, created, expires, scope, allow; JSON also has valid and rule.
+/// Columns and JSON keys: id, holder, role, run_as, created, expires, scope, allow; JSON also has valid, rule, hosts
+/// and max_memory_mb.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun token list")]
 pub(crate) struct List {}
@@ -116,9 +139,10 @@ impl Token {
             Self::Rule(rule) => rule.run(connection, output).await,
             Self::Exchange(exchange) => exchange.run(connection, output).await,
             Self::Create(Create { holder, permissions, ttl }) => {
-                let (role, Permissions { run_as, scope, allow, .. }) = (permissions.role(), permissions);
-                let new = NewToken { holder, role, run_as, scope, allow, ttl_seconds: whole_seconds(ttl) };
-                let made = connection.client()?.create_token(&new).await?;
+                let ttl_seconds = whole_seconds(ttl);
+                let new =
+                    |role, [run_as, scope, allow]: [_; 3]| NewToken { holder, role, run_as, scope, allow, ttl_seconds };
+                let made = connection.client()?.create_limited_token(&permissions.limited(new)).await?;
                 output.answer(&made, || made_text(&made))
             }
             Self::List(List {}) => {
@@ -170,6 +194,8 @@ mod tests {
             created: "2026-11-21T10:30:00.000Z".into(),
             expires: "2026-12-21T10:30:00.000Z".into(),
             valid: true,
+            hosts: Vec::new(),
+            max_memory_mb: None,
             scope: vec!["shop-*".into()],
             allow: vec![],
             rule: None,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use narun_client::ClientError;
 use narun_client::wire::Hidden;
-use narun_client::wire::access::{TokenExchange, TokenRule, cluster_of};
+use narun_client::wire::access::{Limited, TokenExchange, TokenRule, cluster_of};
 use narun_client::{query_text, web};
 use narun_core::ids::ClusterId;
 
@@ -27,7 +27,7 @@ const ID_TOKEN_LEN_MAX: usize = 64 << 10;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Rule {
-    Add(Add),
+    Add(Box<Add>),
     List(List),
     Delete(Delete),
 }
@@ -40,7 +40,7 @@ pub(crate) enum Rule {
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun token rule add shop-ci --issuer https://token.actions.githubusercontent.com --claim repository_id=74211 --claim ref=refs/heads/main --role operate --run-as shop --scope 'shop-*'
+  narun token rule add shop-ci --issuer https://token.actions.githubusercontent.com --claim repository_id=74211 --claim ref=refs/heads/main --role operate --run-as shop --scope 'shop,shop-*'
   narun token rule add blog-ci --issuer https://gitlab.com --claim project_id=5120 --claim ref_protected=true --allow workflow.run --scope blog-release")]
 pub(crate) struct Add {
     /// Name of the rule
@@ -63,7 +63,8 @@ pub(crate) struct Add {
 
 /// List all token rules
 ///
-/// Columns and JSON keys: name, issuer, audience, claims, role, run_as, scope, allow; JSON also has ttl_seconds.
+/// Columns and JSON keys: name, issuer, audience, claims, role, run_as, scope, allow; JSON also has ttl_seconds,
+/// and hosts and max_memory_mb if the rule has them.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun token rule list")]
 pub(crate) struct List {}
@@ -107,7 +108,8 @@ impl Rule {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         match self {
-            Self::Add(Add { name, issuer, audience, claims: pairs, permissions, ttl }) => {
+            Self::Add(add) => {
+                let Add { name, issuer, audience, claims: pairs, permissions, ttl } = *add;
                 let mut claims = BTreeMap::new();
                 if let Some((name, _)) =
                     pairs.iter().find(|(name, it)| claims.insert(name.clone(), it.clone()).is_some())
@@ -115,17 +117,26 @@ impl Rule {
                     return Err(Failure::usage(format!("the claim `{name}` is given twice"))
                         .hint("use `*` in its value, or add one rule for each value"));
                 }
-                let (role, Permissions { run_as, scope, allow, .. }) = (permissions.role(), permissions);
                 let ttl_seconds = whole_seconds(ttl);
-                let rule = TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, ttl_seconds };
-                let stored = client.put_token_rule(&rule).await?;
+                let rule = permissions.limited(|role, [run_as, scope, allow]| TokenRule {
+                    name,
+                    issuer,
+                    audience,
+                    claims,
+                    role,
+                    run_as,
+                    scope,
+                    allow,
+                    ttl_seconds,
+                });
+                let stored = client.put_limited_token_rule(&rule).await?;
                 let state = if stored.changed { "stored" } else { "unchanged" };
                 output.answer(&stored, || {
                     format!("rule `{}` {state}; its audience is {}\n", stored.name, stored.audience)
                 })
             }
             Self::List(List {}) => {
-                let rules = client.token_rules().await?;
+                let rules = client.limited_token_rules().await?;
                 output.answer(&rules, || list_text(&rules))
             }
             Self::Delete(Delete { name }) => {
@@ -136,9 +147,9 @@ impl Rule {
     }
 }
 
-fn list_text(rules: &[TokenRule]) -> String {
-    let row = |rule: &TokenRule| {
-        let TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, .. } = rule.clone();
+fn list_text(rules: &[Limited<TokenRule>]) -> String {
+    let row = |rule: &Limited<TokenRule>| {
+        let TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, .. } = rule.base.clone();
         let claims: Vec<String> = claims.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let [claims, run_as, scope, allow] = [claims, run_as, scope, allow].map(|list| list.join(","));
         [name, issuer, audience.unwrap_or_default(), claims, role, run_as, scope, allow]

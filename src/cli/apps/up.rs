@@ -16,6 +16,7 @@ use narun_client::wire::{Given, ImageRef, Revision};
 use narun_client::{Client, ClientError};
 use narun_core::confinement::Limits;
 use narun_core::ids::FileName;
+use narun_core::oci::Reference;
 use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
 use narun_folders::archive::Modes;
@@ -156,8 +157,9 @@ impl Up {
         }
         let (mut programs, mut parts, exclusions) = (Programs::new(), Vec::new(), file.exclusions());
         let built = builder::build_all(&client, &file, self.builder).await?;
+        let mut pulls = Pulls { built, refreshes: self.pull, resolved: BTreeMap::new() };
         for part in &file.app.parts {
-            let prepared = prepare(&client, (&file, &exclusions), part, &mut programs, &built, self.pull).await;
+            let prepared = prepare(&client, (&file, &exclusions), part, &mut programs, &mut pulls).await;
             parts.push(prepared.map_err(|failure| within(part, failure))?);
         }
         let mut request = self.request(&file, &programs, &mut parts);
@@ -265,8 +267,7 @@ async fn prepare(
     (file, (of_releases, of_mounts)): (&AppFile, &(Exclusions, Exclusions)),
     part: &Part,
     programs: &mut Programs,
-    built: &Built,
-    refreshes: bool,
+    pulls: &mut Pulls,
 ) -> Result<Prepared, Failure> {
     let mut spec = part.spec.clone();
     let source: Vec<PathBuf> = part.source.iter().map(|path| file.resolve(path)).collect();
@@ -301,10 +302,38 @@ async fn prepare(
         Err(ClientError::Refused(_)) => Vec::new(),
         Err(error) => return Err(error.into()),
     };
-    let own = spec.container.image.as_ref().and_then(|name| built.get(name));
-    spec.container.image = own.cloned().or(spec.container.image);
-    let pulled = container::pull(client, &spec, own.is_none() && (refreshes || part.always_pulls)).await?;
+    let pulled = pulls.pull(client, &mut spec, part.always_pulls, history.is_empty()).await?;
     Ok(Prepared { spec, source, files, history, pulled })
+}
+
+/// The container images of one `narun up`.
+struct Pulls {
+    built: Built,
+    refreshes: bool,
+    /// What the names stand for, with and without a refresh, for a part that has no digest of its own.
+    resolved: BTreeMap<(Reference, bool), Vec<ImageRef>>,
+}
+
+impl Pulls {
+    /// Resolves a name once for all parts, unless a part may keep the digest that it has.
+    async fn pull(
+        &mut self,
+        client: &Client,
+        spec: &mut ServiceSpec,
+        always_pulls: bool,
+        is_new: bool,
+    ) -> Result<Vec<ImageRef>, Failure> {
+        let Some(name) = &mut spec.container.image else { return Ok(Vec::new()) };
+        let own = self.built.get(name).inspect(|own| *name = (*own).clone());
+        let key = (name.clone(), own.is_none() && (self.refreshes || always_pulls));
+        let is_common = is_new || key.1 || key.0.is_latest();
+        if let Some(images) = self.resolved.get(&key).filter(|_| is_common) {
+            return Ok(images.clone());
+        }
+        let images = container::pull(client, spec, key.1).await?;
+        self.resolved.extend(is_common.then(|| (key, images.clone())));
+        Ok(images)
+    }
 }
 
 /// Names the part that a failure is about.

@@ -16,7 +16,7 @@ use narun_client::wire::export::PlainSecret;
 use narun_client::wire::workflows::NewWorkflow;
 use narun_client::wire::{Deploy, NewFile, NewSecret, Service, SharedFile};
 use narun_core::ids::{BlobHash, NodeName};
-use narun_crdt::access::{Grant, Right};
+use narun_crdt::access::{Grant, Named, Right};
 use narun_export::contents::{acme_settings, apps};
 use narun_export::format::{
     BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedApp, ExportedFile, ExportedPart, ExportedSecret,
@@ -184,7 +184,7 @@ impl Import {
                 (true, false) => "changed",
                 (true, true) => "unchanged",
             };
-            let error = (!grant.covers(name)).then(|| "it is outside this token's scope".to_owned());
+            let error = (!grant.covers(Named::Other, name)).then(|| "it is outside this token's scope".to_owned());
             Change { kind: kind.to_owned(), name: name.clone(), change, note: None, error }
         };
         let file = |file: &ExportedFile| {

@@ -25,7 +25,7 @@ pub(crate) enum BackupTarget {
     /// List the backup targets
     ///
     /// Columns: NAME URL ENDPOINT SCHEDULE BACKUPS LAST_RUN VERIFIED. JSON keys: name, url, endpoint, region,
-    /// schedule, timezone, keep, next_at, backups, last_run.
+    /// schedule, timezone, keep, next_at, backups, last_run, for.
     #[command(alias = "ls", after_long_help = "Example:\n  narun backup-target list")]
     List,
     /// List the snapshots and backups in a target
@@ -81,6 +81,18 @@ pub(crate) enum BackupTarget {
         /// Name of the target
         name: String,
     },
+    /// Limit the services and apps for which tokens may use a target
+    ///
+    /// A token without the role `admin` can then name the target in `backup.to` and `--to` only for these. What is
+    /// deployed already keeps its backups. JSON keys: as for `list`.
+    #[command(after_long_help = "Example:\n  narun backup-target limit offsite --for 'shop,shop-*'")]
+    Limit {
+        /// Name of the target
+        name: String,
+        /// Names, in which `*` stands for any text, comma-separated; '' for all
+        #[arg(long = "for", value_name = "NAMES", value_delimiter = ',', required = true)]
+        users: Vec<String>,
+    },
     Extract(Extract),
     /// Remove a target from the cluster
     ///
@@ -113,6 +125,9 @@ pub(crate) struct Add {
     /// Change the keys or the address of an existing target
     #[arg(long)]
     replace: bool,
+    /// Services and apps for which tokens may use the target, as for `limit` [default: unchanged; all for a new target]
+    #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
+    users: Option<Vec<String>>,
 }
 
 impl BackupTarget {
@@ -133,6 +148,11 @@ impl BackupTarget {
                 print_pruned(&client()?.forget_snapshot(&name, &id).await?, output)
             }
             Self::Prune { name } => print_pruned(&client()?.prune_backup_target(&name).await?, output),
+            Self::Limit { name, users } => {
+                let target = limit(&client()?, &name, users).await?;
+                let users = if target.users.is_empty() { "all names".to_owned() } else { target.users.join(", ") };
+                output.answer(&target, || format!("tokens may use the target `{name}` for {users}\n"))
+            }
             Self::Extract(extract) => extract.run(output).await,
             Self::Delete { name, force } => {
                 let answer = client()?.delete_backup_target(&name, force).await?;
@@ -147,19 +167,26 @@ impl BackupTarget {
 
 impl Add {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let Self { name, access, replace } = self;
+        let Self { name, access, replace, users } = self;
         let location = access.location()?;
         let ((access_key, secret_key), passphrase) = (access.keys()?, access.passphrase(!replace)?);
         let (url, passphrase) = (location.to_string(), Hidden::new(passphrase.to_string()));
         let (endpoint, region) = (location.endpoint.clone(), Some(location.region.clone()));
         let new = NewBackupTarget { name, url, endpoint, region, access_key, secret_key, passphrase, replace };
         let answer = client.add_backup_target(&new).await?;
+        if let Some(users) = users {
+            limit(client, &answer.name, users).await?;
+        }
         if answer.initialized {
             note("note: keep the passphrase outside the cluster; without it, nothing can be restored on new hosts");
         }
         let state = if answer.initialized { "is ready for backups" } else { "has backups, which the passphrase opens" };
         output.answer(&answer, || format!("added the target `{}`: `{location}` {state}\n", answer.name))
     }
+}
+
+async fn limit(client: &Client, name: &str, users: Vec<String>) -> Result<wire::BackupTarget, Failure> {
+    Ok(client.limit_backup_target(name, &wire::BackupTargetLimit { users: crate::secrets::given(users) }).await?)
 }
 
 async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {

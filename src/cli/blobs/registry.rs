@@ -1,4 +1,4 @@
-//! `narun registry`: the logins with which nodes pull container images. Wiring. A login is the secret `registry:HOST`.
+//! `narun registry`: the logins with which nodes pull container images. Wiring.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -10,9 +10,10 @@ use zeroize::Zeroizing;
 use narun_client::Client;
 use narun_client::wire::containers::RegistryLogin;
 use narun_client::wire::{Hidden, NewSecret};
-use narun_core::oci::{DOCKER_HUB, registry_name};
+use narun_core::oci::DOCKER_HUB;
+use narun_core::oci::login::{LoginName, prefix_of};
 use narun_core::secret_value::VALUE_LEN_MAX;
-use narun_engine::blobs::containers::LOGIN_PREFIX;
+use narun_crdt::access::{Grant, Named, Right};
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -30,9 +31,12 @@ pub(crate) enum Registry {
     /// Images that have been pulled stay. JSON keys: registry, existed.
     #[command(after_long_help = "Example:\n  narun registry logout ghcr.io")]
     Logout {
-        /// `HOST` or `HOST:PORT`
+        /// `HOST[:PORT]`, or `HOST[:PORT]/PATH` for the repositories below that path
         #[arg(default_value = DOCKER_HUB, value_parser = registry)]
         registry: String,
+        /// A name in the login's `--for`, if the registry has several logins
+        #[arg(long = "for", value_name = "NAME")]
+        user: Option<String>,
     },
     /// List the registries that have a login
     ///
@@ -43,16 +47,17 @@ pub(crate) enum Registry {
 
 /// Store the login for a registry
 ///
-/// The login is kept as the secret `registry:HOST`, and is first used by the next pull. The password or access token is
-/// prompted for, or read from standard input. JSON keys: registry, changed.
+/// The login is kept as a secret, and is first used by the next pull. It replaces the login for the same path, unless
+/// that is for other names. The password or access token is prompted for, or read from standard input. JSON keys:
+/// registry, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun registry login ghcr.io --username anna
-  echo \"$TOKEN\" | narun registry login registry.example.com --username ci --for shop
+  echo \"$TOKEN\" | narun registry login registry.example.com/shop --username ci --for shop
   narun registry login registry.lan:5000 --plain-http")]
 pub(crate) struct Login {
-    /// `HOST` or `HOST:PORT`
+    /// `HOST[:PORT]`, or `HOST[:PORT]/PATH` for the repositories below that path
     #[arg(default_value = DOCKER_HUB, value_parser = registry)]
     registry: String,
     /// User name
@@ -64,14 +69,70 @@ pub(crate) struct Login {
     /// Connect without TLS, which exposes the password and the images to the network
     #[arg(long)]
     plain_http: bool,
-    /// Apps, services, jobs and workflows that may use the login, comma-separated; '' for all [default: unchanged; all
-    /// for a new login]
+    /// Apps, services, jobs and workflows that may use the login, comma-separated; '' for all [default: unchanged; for a
+    /// new login, all, or the token's scope]
     #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
     users: Option<Vec<String>>,
 }
 
 fn registry(text: &str) -> Result<String, &'static str> {
-    registry_name(text).ok_or("expected `HOST` or `HOST:PORT`")
+    prefix_of(text).ok_or("expected `HOST`, `HOST:PORT` or `HOST/PATH`")
+}
+
+/// The logins for one prefix, as far as the caller may see them.
+struct Known {
+    prefix: String,
+    /// The name and the `--for` of each.
+    logins: Vec<(String, Vec<String>)>,
+    scope: Grant,
+}
+
+impl Known {
+    /// A token may lack the right to list secrets, and an old node has no sessions.
+    async fn of(client: &Client, prefix: &str) -> Self {
+        let secrets = client.secrets().await.unwrap_or_default().into_iter();
+        let logins = secrets.filter(|it| LoginName::of_secret(&it.name).is_some_and(|login| login.prefix == prefix));
+        let scope = client.session().await.into_iter().flat_map(|session| session.scope).collect();
+        let (logins, scope) =
+            (logins.map(|it| (it.name, it.services)).collect(), Grant { scope, ..Grant::of(Right::Read) });
+        Self { prefix: prefix.to_owned(), logins, scope }
+    }
+
+    fn named(&self, owner: Option<&String>) -> String {
+        LoginName { owner: owner.cloned(), prefix: self.prefix.clone() }.secret()
+    }
+
+    /// The secret of the login for these names, and whether it exists.
+    fn secret_for(&self, users: &[String]) -> (String, bool) {
+        let (plain, shares) =
+            (self.named(None), |(_, names): &&(_, Vec<String>)| users.iter().any(|it| names.contains(it)));
+        let of_plain = self.logins.iter().find(|(name, _)| *name == plain);
+        let found = match users.is_empty() {
+            true => of_plain.or(self.logins.first().filter(|_| self.logins.len() == 1)),
+            false => self.logins.iter().find(shares).or(of_plain.filter(|(_, names)| names.is_empty())),
+        };
+        match found {
+            Some((name, _)) => (name.clone(), true),
+            None if of_plain.is_none() && self.scope.covers(Named::Input, &plain) => (plain, false),
+            None => (self.named(users.first()), false),
+        }
+    }
+
+    /// The secret and the `--for` of a login that is being stored.
+    fn to_store(&self, users: Option<Vec<String>>) -> Result<(String, Option<Vec<String>>), Failure> {
+        let (plain, (secret, exists)) = (self.named(None), self.secret_for(users.as_deref().unwrap_or_default()));
+        match users {
+            Some(users) if !users.is_empty() => Ok((secret, Some(users))),
+            users if self.scope.covers(Named::Input, &plain) => Ok((plain, users)),
+            None if exists => Ok((secret, None)),
+            _ => {
+                let names: Vec<String> = self.scope.scope.iter().filter(|it| !it.contains('*')).cloned().collect();
+                let hint = "name the apps, services or jobs that use it with `--for`";
+                let missing = || Failure::usage("a token with a scope cannot store a login for all names").hint(hint);
+                Ok((self.named(Some(names.first().ok_or_else(missing)?)), Some(names)))
+            }
+        }
+    }
 }
 
 impl Registry {
@@ -79,8 +140,15 @@ impl Registry {
         let client = connection.client()?;
         match self {
             Self::Login(login) => login.run(&client, output).await,
-            Self::Logout { registry } => {
-                let existed = client.delete_secret(&format!("{LOGIN_PREFIX}{registry}"), false).await?.existed;
+            Self::Logout { registry, user } => {
+                let known = Known::of(&client, &registry).await;
+                let (secret, exists) = known.secret_for(user.as_slice());
+                if !exists && user.is_none() && !known.logins.is_empty() {
+                    return Err(
+                        Failure::failed(format!("`{registry}` has several logins")).hint("select one with `--for`")
+                    );
+                }
+                let existed = client.delete_secret(&secret, false).await?.existed;
                 output.answer(&json!({ "registry": registry, "existed": existed }), || match existed {
                     true => format!("removed the login for `{registry}`\n"),
                     false => format!("there is no login for `{registry}`\n"),
@@ -93,7 +161,7 @@ impl Registry {
 
 async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
     let secrets = client.secrets().await?;
-    let logins: Vec<_> = secrets.iter().filter_map(|it| Some((it.name.strip_prefix(LOGIN_PREFIX)?, it))).collect();
+    let logins: Vec<_> = secrets.iter().filter_map(|it| Some((LoginName::of_secret(&it.name)?.prefix, it))).collect();
     if logins.is_empty() {
         note("no logins: images are pulled anonymously");
     }
@@ -102,12 +170,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
     });
     output.answer(&values.collect::<Vec<_>>(), || {
         let rows = logins.iter().map(|(registry, secret)| {
-            [
-                (*registry).to_owned(),
-                secret.description.clone(),
-                secret.services.join(","),
-                words::seconds(&secret.updated),
-            ]
+            [registry.clone(), secret.description.clone(), secret.services.join(","), words::seconds(&secret.updated)]
         });
         table(["REGISTRY", "LOGIN", "FOR", "UPDATED"], rows)
     })
@@ -120,12 +183,13 @@ impl Login {
         let who = username.as_ref().map_or("anonymous".to_owned(), |name| format!("user {name}"));
         let value =
             serde_json::to_string(&RegistryLogin { username, password, plain_http }).map_err(Failure::failed)?;
+        let (name, services) = Known::of(client, &registry).await.to_store(users.map(given))?;
         let new = NewSecret {
-            name: format!("{LOGIN_PREFIX}{registry}"),
+            name,
             value: Some(Hidden::new(value)),
             value_base64: None,
             description: Some(if plain_http { format!("{who}, plain HTTP") } else { who }),
-            services: users.map(given),
+            services,
             nodes: None,
         };
         let changed = client.set_secret(&new).await?.changed;

@@ -102,7 +102,7 @@ impl Content {
                     let private = selection.private(survey.files.iter().map(|(path, mode)| (&**path, *mode)));
                     private.iter().map(|entry| path.join(entry).components().collect()).collect()
                 }
-                None => is_env_file(path).then(|| path.to_owned()).into_iter().collect(),
+                None => is_env_file(path).then(|| path.components().collect()).into_iter().collect(),
             },
             left_out,
             modes,

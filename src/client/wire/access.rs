@@ -39,6 +39,12 @@ pub struct Token {
     pub expires: String,
     /// False if the token has expired.
     pub valid: bool,
+    /// Patterns of the hosts that the token may give a route; empty means all.
+    #[serde(default)]
+    pub hosts: Vec<String>,
+    /// The memory of all programs in the token's scope, in MiB; null means unlimited.
+    #[serde(default)]
+    pub max_memory_mb: Option<u64>,
 }
 
 /// `POST /v1/tokens`
@@ -62,6 +68,27 @@ pub struct NewToken {
     /// The token's lifetime, in seconds.
     #[serde(default = "thirty_days")]
     pub ttl_seconds: u64,
+}
+
+/// A token or a rule, with the limits that versions before 0.14 do not know.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Limited{T}"))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct Limited<T> {
+    #[serde(flatten)]
+    pub base: T,
+    /// Patterns of the hosts that the token may give a route; empty means all. `*` stands for any text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// The memory of all programs in the token's scope, in MiB; null means unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_memory_mb: Option<u64>,
+}
+
+impl<T> From<T> for Limited<T> {
+    fn from(base: T) -> Self {
+        Self { base, hosts: Vec::new(), max_memory_mb: None }
+    }
 }
 
 fn thirty_days() -> u64 {

@@ -51,6 +51,19 @@ pub struct BackupTarget {
     /// This cluster's backups, oldest first.
     pub backups: Vec<ClusterBackup>,
     pub last_run: Option<BackupRun>,
+    /// Patterns of the services and apps for which tokens may use the target; empty means all.
+    #[serde(default, rename = "for")]
+    pub users: Vec<String>,
+}
+
+/// `POST /v1/backup-targets/{name}/limit`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct BackupTargetLimit {
+    /// Patterns of the services and apps for which tokens may use the target; empty means all.
+    #[serde(rename = "for")]
+    pub users: Vec<String>,
 }
 
 /// A backup of the whole cluster.

@@ -43,6 +43,12 @@ pub struct WorkflowDeployer {
     pub scope: Vec<String>,
     /// Patterns of the actions that the token is limited to; empty means all actions of its role.
     pub allow: Vec<String>,
+    /// Patterns of the hosts that the token may give a route; empty means all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// The memory of all programs in the token's scope, in MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_memory_mb: Option<u64>,
 }
 
 /// The response to [`NewWorkflow`].

@@ -27,12 +27,67 @@ pub struct Grant {
     /// Patterns of the actions that the holder may take. Empty means all actions of the role.
     #[n(3)]
     pub allow: BTreeSet<String>,
+    #[cbor(n(4), default, skip_if = "Limits::is_none")]
+    pub limits: Limits,
+    /// The parts of the apps in the scope. They are added for each request.
+    #[cbor(skip)]
+    pub parts: BTreeSet<String>,
+}
+
+/// The limits of a token that versions before 0.14 do not know.
+#[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Limits {
+    /// Patterns of the hosts that the holder may give a route. Empty means all hosts.
+    #[n(0)]
+    pub hosts: BTreeSet<String>,
+    /// The memory of all programs in the scope, in MiB.
+    #[n(1)]
+    pub memory_mb: Option<u64>,
+}
+
+impl Limits {
+    pub fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn allows_host(&self, host: &str) -> bool {
+        self.hosts.is_empty() || self.hosts.iter().any(|pattern| matches(pattern, host))
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        (self.hosts.is_empty() || (!other.hosts.is_empty() && other.hosts.is_subset(&self.hosts)))
+            && self.memory_mb.is_none_or(|own| other.memory_mb.is_some_and(|other| other <= own))
+    }
+}
+
+/// The kind of a name. A scope covers every kind, but the name of a part opens only that part.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Named {
+    /// A service or a schedule, also as the owner of instances, volumes and builds.
+    Service,
+    /// A secret or a shared file. A part has those named `PART.SOMETHING`.
+    Input,
+    Other,
+}
+
+impl Named {
+    /// The kind of the objects for which messages, events and problems use a word.
+    pub fn of(word: &str) -> Self {
+        match word.strip_prefix("deleted ").unwrap_or(word) {
+            "service" | "schedule" | "cron" | "instance" | "volume" | "snapshot" | "route" => Self::Service,
+            "instance of" | "program of" | "earlier revision of" | "build" => Self::Service,
+            "secret" | "shared file" | "file" => Self::Input,
+            _ => Self::Other,
+        }
+    }
 }
 
 impl Grant {
     /// A role without further limits.
     pub fn of(right: Right) -> Self {
-        Self { right, run_as: BTreeSet::new(), scope: BTreeSet::new(), allow: BTreeSet::new() }
+        let [run_as, scope, allow, parts] = Default::default();
+        Self { right, run_as, scope, allow, limits: Limits::default(), parts }
     }
 
     pub fn is_scoped(&self) -> bool {
@@ -46,15 +101,24 @@ impl Grant {
 
     /// Whether a name is in the scope. A pattern that matches `NAME` also covers its parts, which are named
     /// `NAME.PART`.
-    pub fn covers(&self, name: &str) -> bool {
-        let mut names = std::iter::once(name).chain(name.match_indices('.').map(|(at, _)| &name[..at]));
-        self.scope.is_empty() || names.any(|name| self.scope.iter().any(|pattern| matches(pattern, name)))
+    pub fn covers(&self, kind: Named, name: &str) -> bool {
+        let owners = || name.match_indices('.').map(|(at, _)| &name[..at]);
+        let is_of_part = match kind {
+            Named::Service => self.parts.contains(name),
+            Named::Input => owners().any(|owner| self.parts.contains(owner)),
+            Named::Other => false,
+        };
+        let is_matched = |name| self.scope.iter().any(|pattern| matches(pattern, name));
+        self.scope.is_empty() || is_of_part || owners().chain([name]).any(is_matched)
     }
 
-    /// Whether this grant has the role of `other`, and all of its users and scope patterns.
+    /// Whether this grant has the role of `other`, all of its users and scope patterns, and no further limits.
     pub fn reaches_as_far_as(&self, other: &Self) -> bool {
         let has_names = !self.is_scoped() || (other.is_scoped() && other.scope.is_subset(&self.scope));
-        self.right.covers(other.right) && other.run_as.is_subset(&self.run_as) && has_names
+        self.right.covers(other.right)
+            && other.run_as.is_subset(&self.run_as)
+            && has_names
+            && self.limits.includes(&other.limits)
     }
 
     /// Whether the holder may take an action on at least some objects.
@@ -70,7 +134,9 @@ impl Grant {
     /// Checks the grant of a new token. The error is a message and, optionally, a hint.
     pub fn check(&self) -> Result<(), (String, Option<String>)> {
         let role = self.right.word();
-        for (what, entries) in [("user", &self.run_as), ("scope", &self.scope), ("action", &self.allow)] {
+        for (what, entries) in
+            [("user", &self.run_as), ("scope", &self.scope), ("action", &self.allow), ("host", &self.limits.hosts)]
+        {
             if entries.len() > ENTRIES_MAX {
                 return Err((format!("too many {what}s ({}): the limit is {ENTRIES_MAX}", entries.len()), None));
             }
@@ -91,7 +157,25 @@ impl Grant {
             let hint = "a scope is a name, in which `*` stands for any text, as in `shop-*`";
             return Err((format!("invalid scope `{wrong}`"), Some(hint.to_owned())));
         }
+        self.check_limits()?;
         self.allow.iter().try_for_each(|pattern| self.check_action(pattern))
+    }
+
+    fn check_limits(&self) -> Result<(), (String, Option<String>)> {
+        let refuse = |text: &str, hint: &str| Err((text.to_owned(), Some(hint.to_owned())));
+        let is_host = |it: &&String| it.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"*.-_".contains(&byte));
+        if let Some(wrong) = self.limits.hosts.iter().find(|it| !is_host(it)) {
+            let hint = "give ASCII host names without a scheme, port or path, as in `shop.example,*.shop.example`";
+            return refuse(&format!("invalid host `{wrong}`"), hint);
+        }
+        if self.right != Right::Operate && !self.limits.is_none() {
+            return refuse("hosts and memory can be limited only for the role `operate`", "use `--role operate`");
+        }
+        match self.limits.memory_mb {
+            Some(_) if !self.is_scoped() => refuse("a limit on memory applies to a scope", "add `--scope`"),
+            Some(0) => refuse("the limit on memory must be at least 1 MiB", "give a size, such as `4G`"),
+            _ => Ok(()),
+        }
     }
 
     fn check_action(&self, pattern: &str) -> Result<(), (String, Option<String>)> {
@@ -154,8 +238,8 @@ mod tests {
     #[test]
     fn a_scope_covers_the_parts_of_its_names() {
         let shop = grant(Right::Read, &["shop"], &[]);
-        assert!(shop.covers("shop") && shop.covers("shop.config.yaml"));
-        assert!(!shop.covers("shop-web") && !shop.covers("blog.shop"));
+        assert!(shop.covers(Named::Other, "shop") && shop.covers(Named::Other, "shop.config.yaml"));
+        assert!(!shop.covers(Named::Other, "shop-web") && !shop.covers(Named::Other, "blog.shop"));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use narun_core::time::Wall;
 use crate::document::Content;
 
 pub use action::Action;
-pub use grant::{Grant, matches};
+pub use grant::{Grant, Limits, Named, matches};
 pub use narun_crdt_core::bearer::{Bearer, TokenError};
 pub use rule::TokenRule;
 
@@ -93,18 +93,22 @@ pub struct Token {
     /// The name and the creation time of the rule that issued the token. The token is valid only while that rule is.
     #[n(9)]
     pub rule: Option<(ServiceName, Wall)>,
+    #[cbor(n(10), default, skip_if = "Limits::is_none")]
+    pub limits: Limits,
 }
 
 impl Token {
     pub fn grant(&self) -> Grant {
         let (run_as, scope, allow) = (self.run_as.clone(), self.scope.clone(), self.allow.clone());
-        Grant { right: self.right, run_as, scope, allow }
+        Grant { run_as, scope, allow, limits: self.limits.clone(), ..Grant::of(self.right) }
     }
 
     /// The hash that nodes store instead of the secret. Versions before 0.13 would ignore a token's scope, actions and
-    /// rule, so a token with any of them has a hash that those versions never compute.
+    /// rule, so a token with any of them has a hash that those versions never compute. The same goes for 0.13 and
+    /// its limits.
     pub fn hash_of(&self, secret: &[u8; 32]) -> [u8; 32] {
         match self.scope.is_empty() && self.allow.is_empty() && self.rule.is_none() {
+            _ if !self.limits.is_none() => blake3::derive_key("narun 0.14 limited token", secret),
             true => *blake3::hash(secret).as_bytes(),
             false => blake3::derive_key("narun 0.13 limited token", secret),
         }

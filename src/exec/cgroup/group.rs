@@ -103,6 +103,12 @@ impl Group {
         open.map(OwnedFd::from).map_err(|cause| GroupError::Enter { path: self.path.clone(), cause })
     }
 
+    /// The kernel's ID of the v2 cgroup, which is the number of its inode.
+    pub(crate) fn id(&self) -> Result<u64, GroupError> {
+        let found = std::fs::metadata(&self.path).map_err(|cause| GroupError::Enter { path: self.path.clone(), cause });
+        found.map(|found| std::os::unix::fs::MetadataExt::ino(&found))
+    }
+
     /// Lets every user read the v2 cgroup. An image has it as `/sys/fs/cgroup`, where runtimes look for their limits.
     pub(crate) fn make_readable(&self) -> Result<(), GroupError> {
         let changed = std::fs::set_permissions(&self.path, Permissions::from_mode(0o755));

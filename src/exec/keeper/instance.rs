@@ -194,6 +194,9 @@ impl Instance {
         if plan.network.is_some() && !network::is_available() {
             missing.push(network::NEEDS_ROOT.to_owned());
         }
+        if !plan.teams.ids.is_empty() && !network::is_available() {
+            missing.push(format!("{}: the node does not run as root", network::UNFILTERED));
+        }
         let Ends { stdin, stdout, stderr } = ends;
         let (stdout, stderr, handed) = match plan.is_handed() {
             true => (None, None, stdin.into_iter().chain([stdout]).chain(stderr).map(OwnedFd::from).collect()),
@@ -625,7 +628,7 @@ impl Instance {
         }
     }
 
-    /// Kills the run if it has its own network, whose packets are no longer translated or filtered.
+    /// Kills the run if it has a handle, because its packets are no longer translated or filtered.
     pub(super) fn lose_network(&mut self) {
         if self.network.take().is_some() {
             self.notice.get_or_insert_default().push_str("killed: the keeper's network worker has exited\n");

@@ -26,6 +26,8 @@ pub(super) struct Redaction {
     current: Option<(Arc<Values>, [Redactor; 2])>,
     /// The values for a step's report. They omit the plan that the step applies, whose content may be an output.
     of_report: Option<Arc<Values>>,
+    /// Whether `showSecrets` applies to the output, which then goes only to the log.
+    shows_output: bool,
 }
 
 impl Redaction {
@@ -37,7 +39,10 @@ impl Redaction {
         };
         let mut redaction = Self {
             initial: union(values(plan, |_| true).iter().chain(&inherited)),
-            of_report: plan.is_ledger_run.then(|| values(plan, |secret| !is_step_plan(secret))).flatten(),
+            shows_output: plan.shows_secrets && plan.probe().is_none_or(|probe| probe.is_logged || probe.is_handed),
+            of_report: (plan.is_ledger_run && !plan.shows_secrets)
+                .then(|| values(plan, |secret| !is_step_plan(secret)))
+                .flatten(),
             ..Self::default()
         };
         redaction.update();
@@ -65,7 +70,7 @@ impl Redaction {
 
     /// The redactor of standard output (0) or standard error (1). `None` if there is nothing to redact.
     pub(super) fn stream(&mut self, index: usize) -> Option<&mut Redactor> {
-        self.current.as_mut()?.1.get_mut(index)
+        self.current.as_mut().filter(|_| !self.shows_output)?.1.get_mut(index)
     }
 
     /// Whether standard output holds back bytes that a terminal may show.
@@ -90,9 +95,9 @@ impl Redaction {
     }
 }
 
-/// The patterns of a plan's selected secrets, unless the plan disables redaction.
+/// The patterns of a plan's selected secrets.
 fn values(plan: &LaunchPlan, is_selected: impl Fn(&GivenSecret) -> bool) -> Option<Arc<Values>> {
-    let secrets = plan.secrets.iter().filter(|secret| !plan.shows_secrets && is_selected(secret));
+    let secrets = plan.secrets.iter().filter(|secret| is_selected(secret));
     Values::of(secrets.filter_map(|secret| Some((secret.name.as_str(), secret.value.as_ref()?.expose()))))
 }
 

@@ -287,7 +287,8 @@ pub(super) fn spawn(
         data_dir,
         sockets: &sockets,
         scratch: scratch.as_ref(),
-        network,
+        network: network.filter(|_| plan.network.is_some()),
+        filter_handle: network.filter(|_| plan.network.is_none()),
     };
     let forked = match borrow_run(&start, grouping, watched.as_ref(), &report) {
         Ok(Some(child)) => Ok(Forked { child, status: None, report, missing: Vec::new() }),

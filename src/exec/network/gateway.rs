@@ -1,5 +1,6 @@
 //! The host's side of a keeper's networks: the subnet, its table, and what each run has in them. Shell.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -39,6 +40,7 @@ pub(super) struct Gateway {
 /// A network that belongs to a run.
 pub(super) struct Attached {
     pub(super) address: Ipv4Addr,
+    pub(super) teams: BTreeSet<u64>,
     network: OwnNetwork,
     files: Files,
     /// The run's entries in the table, except those of its ports.
@@ -92,7 +94,9 @@ impl Gateway {
         let resolver = self.resolve(&network, &namespace, sockets).inspect_err(|_| self.pool.release(address))?;
         let mut published = order.ports.iter().filter_map(|port| port.published);
         let is_published = published.any(|port| port.address.is_none_or(|address| !address.is_loopback()));
-        let mut attached = Attached { address, network, files, names: Translations::new(), resolver, is_published };
+        let teams = order.teams.clone();
+        let mut attached =
+            Attached { address, teams, network, files, names: Translations::new(), resolver, is_published };
         match self.fill(&mut attached, order) {
             Ok(()) => Ok(Some((attached, namespace))),
             Err(error) => {

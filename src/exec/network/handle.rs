@@ -18,6 +18,7 @@ use narun_core::network::{Names, OwnNetwork};
 use narun_core::plan::LaunchPlan;
 use narun_core::ports::GivenPort;
 use narun_core::shell_error::ShellError;
+use narun_core::teams::Teams;
 use narun_core::temporary;
 
 use super::failed;
@@ -43,6 +44,9 @@ pub(super) enum Request {
     /// Requests [`Response::Done`] once the earlier requests have been carried out.
     #[n(3)]
     Confirm,
+    /// The first message for a run on the host's network, from its child: its cgroup ID, and its teams.
+    #[n(4)]
+    Filter(#[n(0)] u64, #[n(1)] Teams),
 }
 
 /// The parts of a plan that describe its network.
@@ -56,6 +60,8 @@ pub(super) struct Order {
     pub(super) network: OwnNetwork,
     #[n(3)]
     pub(super) ports: Vec<GivenPort>,
+    #[n(4)]
+    pub(super) teams: BTreeSet<u64>,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -70,6 +76,9 @@ pub(super) enum Response {
     Failed(#[n(0)] String),
     #[n(2)]
     Done,
+    /// The host cannot filter any run, for this reason.
+    #[n(3)]
+    Unsupported(#[n(0)] String),
 }
 
 /// The paths of a run's files on the host.
@@ -94,12 +103,33 @@ pub(crate) struct NetworkHandle {
 }
 
 impl NetworkHandle {
-    pub(super) fn request(control: &Socket, dir: &Path, plan: &LaunchPlan, network: &OwnNetwork) -> io::Result<Self> {
+    pub(super) fn request(
+        control: &Socket,
+        dir: &Path,
+        plan: &LaunchPlan,
+        network: Option<&OwnNetwork>,
+    ) -> io::Result<Self> {
         let (socket, far) = Socket::pair()?;
-        let (instance, ports) = (plan.instance.clone(), plan.ports.clone());
-        socket.send(&Request::Open(Box::new(Order { instance, run: plan.run, network: network.clone(), ports })))?;
+        if let Some(network) = network.cloned() {
+            let (instance, ports, teams) = (plan.instance.clone(), plan.ports.clone(), plan.teams.ids.clone());
+            socket.send(&Request::Open(Box::new(Order { instance, run: plan.run, network, ports, teams })))?;
+        }
         control.send_with(&(), &[far.into()])?;
-        Ok(Self { socket, files: Files::of(dir, plan.run), forwarded: network.forwarded.clone() })
+        let forwarded = network.map(|network| network.forwarded.clone()).unwrap_or_default();
+        Ok(Self { socket, files: Files::of(dir, plan.run), forwarded })
+    }
+
+    /// Waits until the connections of a cgroup are filtered. Returns the cause if this host cannot do that.
+    pub(crate) fn filter(&self, cgroup: u64, teams: &Teams) -> Result<Option<String>, ShellError> {
+        if self.socket.send(&Request::Filter(cgroup, teams.clone())).is_ok() {
+            // After a timeout or an error, there is nothing to receive.
+            let _ = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], RESPONSE_WAIT_MS);
+        }
+        match self.socket.receive() {
+            Ok(Some(Response::Done)) => Ok(None),
+            Ok(Some(Response::Unsupported(cause))) => Ok(Some(cause)),
+            _ => Err(temporary!("cannot filter the instance's connections; see `keeper.log`")),
+        }
     }
 
     /// Waits for the network and moves this process, the run's child, into it. Returns the run's address.

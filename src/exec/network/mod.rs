@@ -23,6 +23,7 @@ mod gateway;
 mod pool;
 mod ports;
 mod rules;
+mod teams;
 
 mod answers;
 mod resolver;
@@ -62,6 +63,9 @@ const RECORD_NAME: &str = "namespace";
 /// What a run lacks on a node that cannot provide networks.
 pub(crate) const NEEDS_ROOT: &str = "its own network, which requires a node that runs as root; the instance uses the \
                                      host's network, in which the names of services do not resolve";
+
+/// What a run of a team lacks if its connections cannot be filtered. The cause follows.
+pub(crate) const UNFILTERED: &str = "the limits of its token on connections to other teams";
 
 /// Whether this node gives runs their own networks. Otherwise they use the host's.
 pub(crate) fn is_available() -> bool {
@@ -121,12 +125,15 @@ impl Networks {
         Self { keeper_dir: keeper_dir.to_owned(), worker: None }
     }
 
-    /// Requests the network of a plan without waiting for it. Returns `None` if the run gets no network of its own.
+    /// Requests the network of a plan without waiting for it. Returns `None` if the run gets no network of its own,
+    /// and needs no filter.
     /// The calling process must be single-threaded.
     pub(crate) fn request(&mut self, plan: &LaunchPlan) -> Result<Option<NetworkHandle>, ShellError> {
-        let Some(network) = plan.network.as_ref().filter(|_| plan.check.is_none() && is_available()) else {
+        let network = plan.network.as_ref().filter(|_| plan.check.is_none());
+        let runs_program = plan.check.is_none() || plan.probe().is_some();
+        if !is_available() || !(network.is_some() || (runs_program && plan.teams.need_filter())) {
             return Ok(None);
-        };
+        }
         let dir = self.keeper_dir.join(FILES_NAME);
         let failed = |error: io::Error| temporary!("cannot request the instance's network: {}", why(&error));
         let worker = match self.worker.take() {

@@ -20,7 +20,7 @@ use super::{NetworkError, failed};
 /// The prefix of the names of all keepers' tables.
 pub(super) const TABLE_PREFIX: &str = "narun-";
 
-const LOOPBACK: Subnet = Subnet::new(Ipv4Addr::LOCALHOST, 8);
+pub(super) const LOOPBACK: Subnet = Subnet::new(Ipv4Addr::LOCALHOST, 8);
 
 /// The maps, each with the fields of its keys. All values are an address and a port.
 const PORTS: (&str, &[Field]) = ("ports", &[Field::Protocol, Field::Port]);

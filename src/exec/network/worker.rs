@@ -13,11 +13,13 @@ use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::prctl;
 
+use narun_core::teams::Teams;
 use narun_sys::cause::why;
 
 use super::forwarding::RECHECK_EVERY;
 use super::gateway::{Attached, Gateway};
 use super::handle::{Order, Request, Response};
+use super::teams::Filter;
 use super::{NetworkError, clean_up, failed, record};
 use crate::keeper::socket::Socket;
 
@@ -57,7 +59,16 @@ fn serve(control: Socket, dir: &Path) -> io::Result<()> {
     let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     epoll.add(&control, EpollEvent::new(EpollFlags::EPOLLIN, CONTROL))?;
     let (handles, waiting) = (BTreeMap::new(), VecDeque::new());
-    let mut worker = Worker { control, dir, epoll, gateway: None, handles, waiting, last_number: GATEWAY };
+    let mut worker = Worker {
+        control,
+        dir,
+        epoll,
+        gateway: None,
+        filter: Filter::default(),
+        handles,
+        waiting,
+        last_number: GATEWAY,
+    };
     let outcome = worker.serve();
     drop(worker);
     clean_up(dir);
@@ -70,6 +81,7 @@ struct Worker<'a> {
     epoll: Epoll,
     /// `None` until it could be set up. Each new handle causes another attempt.
     gateway: Option<Gateway>,
+    filter: Filter,
     /// The handles by their epoll numbers, each with its network once it has one.
     handles: BTreeMap<u64, (Socket, Option<Attached>)>,
     /// The handles that wait for a namespace, oldest first.
@@ -96,6 +108,8 @@ impl Worker<'_> {
             }
             // This follows the releases, whose ports the new runs may need.
             self.respond();
+            // A failure has been logged, and the next turn tries again.
+            let _ = self.apply_filter();
             if let Some(gateway) = &mut self.gateway {
                 gateway.recheck(Instant::now(), self.handles.values().filter_map(|(_, attached)| attached.as_ref()));
             }
@@ -139,6 +153,7 @@ impl Worker<'_> {
                         order.network.names = names;
                     }
                 }
+                (Ok(Some(Request::Filter(cgroup, teams))), _) => self.filter_run(number, cgroup, teams),
                 (Ok(Some(Request::Stopping)), Some((attached, gateway))) => gateway.stopping(attached),
                 (Ok(Some(Request::Stopping)), None) => {}
                 // If the run is gone, its handle is about to be released.
@@ -149,8 +164,32 @@ impl Worker<'_> {
         }
     }
 
+    fn filter_run(&mut self, number: u64, cgroup: u64, teams: Teams) {
+        self.filter.add(number, cgroup, teams);
+        let response = match self.apply_filter() {
+            Ok(()) => Response::Done,
+            Err(errno) if self.filter.has_table() => Response::Failed(errno.to_string()),
+            Err(errno) => Response::Unsupported(format!(
+                "this needs Linux 5.13 or later with the modules nf_tables, nft_socket and nft_reject_ipv4 ({})",
+                errno.desc()
+            )),
+        };
+        if !matches!(response, Response::Done) {
+            self.filter.remove(number);
+        }
+        // If the run is gone, its handle is about to be released.
+        self.handles.get(&number).into_iter().for_each(|(socket, _)| drop(socket.send(&response)));
+    }
+
+    fn apply_filter(&mut self) -> nix::Result<()> {
+        let attached = self.handles.values().filter_map(|(_, attached)| attached.as_ref());
+        let applied = self.filter.apply(attached.map(|it| (it.address, &it.teams)));
+        applied.inspect_err(|errno| tracing::warn!(%errno, "cannot filter the connections of runs"))
+    }
+
     fn release(&mut self, number: u64) {
         self.waiting.retain(|(waiting, _)| *waiting != number);
+        self.filter.remove(number);
         let Some((socket, attached)) = self.handles.remove(&number) else { return };
         // Closing is not enough while a child of the keeper shares the socket.
         let _ = self.epoll.delete(&socket);
@@ -165,13 +204,14 @@ impl Worker<'_> {
             let Some(outcome) = self.attach(&order).transpose() else {
                 return self.waiting.push_front((number, order));
             };
-            let Some((socket, attached)) = self.handles.get_mut(&number) else { continue };
+            let Some((_, attached)) = self.handles.get_mut(&number) else { continue };
+            let outcome = outcome.map(|(network, namespace)| (attached.insert(network).address, namespace));
+            // Another team may have been allowed the address while it was that of an earlier run.
+            let outcome = outcome.and_then(|it| self.apply_filter().map(|()| it).map_err(failed("filter its traffic")));
+            let (socket, _) = &self.handles[&number];
             // If the run is gone, its handle is about to be released.
             let _ = match outcome {
-                Ok((network, namespace)) => {
-                    let address = attached.insert(network).address;
-                    socket.send_with(&Response::Ready { address }, &[namespace])
-                }
+                Ok((address, namespace)) => socket.send_with(&Response::Ready { address }, &[namespace]),
                 Err(error) => socket.send(&Response::Failed(error.to_string())),
             };
         }

@@ -5,6 +5,7 @@
 //! [`forward`](crate::forward) relays their traffic to the same port on the host's loopback interface, without a
 //! helper process.
 
+use narun_core::confinement::Enforced;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -25,6 +26,17 @@ use crate::launch::{LaunchError, REPORT_PORTS, Start};
 
 /// The number of sockets per packet to the keeper, safely below the kernel's limit of 253 (unix(7)).
 pub(crate) const PORTS_PART: usize = 128;
+
+/// Keeps the run of a team from the private addresses of other teams.
+pub(crate) fn filter(start: &Start<'_>, enforced: &mut Enforced) -> Result<(), LaunchError> {
+    let Some(handle) = start.filter_handle else { return Ok(()) };
+    let cause = match start.group {
+        Some(group) => handle.filter(group.id()?, &start.plan.teams).map_err(LaunchError::OwnNetwork)?,
+        None => Some("the node cannot create cgroups".to_owned()),
+    };
+    enforced.missing.extend(cause.map(|cause| format!("{}: {cause}", crate::network::UNFILTERED)));
+    Ok(())
+}
 
 /// Sets up the instance's network.
 pub(crate) fn network(start: &Start<'_>) -> Result<(), LaunchError> {

@@ -71,6 +71,8 @@ pub(crate) struct ClusterState {
     pub(crate) is_ending: bool,
     /// The user whose request is being executed.
     pub(crate) requester: Option<String>,
+    /// The team of the token whose request is being executed.
+    pub(crate) requesting_team: Option<narun_crdt::revision::Team>,
     /// The health of this node's host.
     pub(crate) host: HostState,
 

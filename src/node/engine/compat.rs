@@ -121,6 +121,8 @@ pub enum Feature {
     KeyRotation,
     /// Earlier versions ignore the user of a command beside an instance.
     ExecUser,
+    /// Earlier versions ignore the limits of a token on hosts and memory, and the users of a backup target.
+    TokenLimits,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -179,6 +181,7 @@ impl Feature {
             | Self::RecoveryKeys
             | Self::SafeDeploys
             | Self::ExecUser
+            | Self::TokenLimits
             | Self::KeyRotation
             | Self::IngressSetting
             | Self::SharedVolumes => (0, 14),

@@ -581,7 +581,7 @@ pub struct Exec {
     /// The terminal size, if the command gets a terminal.
     pub terminal: Option<Size>,
     /// The permissions of the caller's token, if it has one.
-    pub grant: Option<Grant>,
+    pub grant: Option<Box<Grant>>,
     /// `USER` or `USER:GROUP`, instead of the instance's.
     pub user: Option<String>,
 }

@@ -4,7 +4,9 @@ use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::ADDRESSES_MAX;
 use narun_crdt::doc_kind::DocKind;
+use narun_crdt::revision::Team;
 use narun_crdt::ticket::Ticket;
+use narun_crdt::workflow_file::Deployer;
 use narun_ledger_core::question::Question;
 use narun_ledger_core::survey::{Survey, SurveyScope};
 
@@ -70,9 +72,26 @@ impl Engine {
             },
             request => (request, None),
         };
-        if deployer.is_some() {
+        if let Some(Deployer { grant, .. }) = &deployer {
             request.distrust_images();
+            if grant.is_scoped() && self.why_unwritable().is_none() {
+                let hosts = self.cluster.hosts_changing_hands(&self.cluster.apps.view.widened(grant), &request);
+                hosts.into_iter().for_each(|host| self.cluster.certificates.forget(host, out));
+            }
+            self.cluster.requesting_team = Team::of(grant);
         }
+        self.dispatch(id, request, deployer, survey, out);
+        self.cluster.requesting_team = None;
+    }
+
+    fn dispatch(
+        &mut self,
+        id: u64,
+        request: Request,
+        deployer: Option<Deployer>,
+        survey: Option<&Survey>,
+        out: &mut Out,
+    ) {
         let no_survey = Survey::default();
         let survey = survey.unwrap_or(&no_survey);
         let is_reading = request.is_reading();

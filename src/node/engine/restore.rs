@@ -174,6 +174,7 @@ impl Engine {
             caught_up: false,
             is_ending: false,
             requester: None,
+            requesting_team: None,
             host: HostState::default(),
             nodes: Nodes::new(me, now),
             trust_state: TrustState::new(Trust::new(&config.founding), now.mono),

@@ -48,7 +48,9 @@ impl Engine {
     pub(crate) fn settle(&mut self, out: &mut Out) {
         // This must precede the launches of a turn.
         if self.dirty.tickets || self.dirty.files {
-            self.cluster.config.token_users.update(&self.cluster.tokens, &self.cluster.workflows, out);
+            let grants = self.cluster.all_grants();
+            self.cluster.config.token_users.update(grants, out);
+            self.cluster.note_teams_of_targets();
         }
         self.settle_network(out);
         self.look_at_store();
@@ -83,6 +85,9 @@ impl Engine {
         let changes = self.cluster.volume_changes(&self.components.transfers, &self.components.unsynced);
         self.cluster.volumes.settle(self.cluster.now.mono, changes, out);
         self.settle_node_drain(out);
+        if self.dirty.traffic {
+            self.cluster.note_teams_of_targets();
+        }
         self.settle_traffic(out);
         // This node's own paths have changed.
         if self.dirty.traffic {

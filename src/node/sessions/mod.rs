@@ -59,7 +59,7 @@ pub enum Question {
         terminal: Option<Size>,
         /// The permissions of the caller's token, which the node checks against the instance that really runs.
         #[n(5)]
-        grant: Option<narun_crdt::access::Grant>,
+        grant: Option<Box<narun_crdt::access::Grant>>,
         /// `USER` or `USER:GROUP`, instead of the instance's.
         #[n(6)]
         user: Option<String>,

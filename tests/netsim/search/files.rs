@@ -221,7 +221,7 @@ fn extend(object: &mut Value, more: Value) {
 }
 
 impl SpecFile {
-    fn parsed(&self, name: &str) -> Option<ServiceSpec> {
+    pub(super) fn parsed(&self, name: &str) -> Option<ServiceSpec> {
         let mut file = Value::Object(self.fields.clone());
         extend(
             &mut file,

@@ -9,13 +9,14 @@ use futures::future::BoxFuture;
 
 use narun_blobs::limits::BLOB_LEN_MAX;
 use narun_client::wire::containers::{PullKind, RegistryLogin};
-use narun_core::ids::{SecretName, ServiceName};
+use narun_core::ids::ServiceName;
 use narun_core::image::Image;
 use narun_core::oci::{Digest, Reference};
 use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::Blob;
-use narun_engine::blobs::containers::{self, LOGIN_PREFIX, Login};
+use narun_crdt::access::Named;
+use narun_engine::blobs::containers::{self, Login};
 use narun_engine::settings::mirrors;
 use narun_engine::view::NodeStatus;
 use narun_oci::registry::{Access, Progress, Repository};
@@ -99,7 +100,9 @@ impl Wanted {
     ) -> Result<Vec<Image>, Refusal> {
         let Self { reference, user, .. } = self;
         // A token's scope covers a part of an app only once it exists, and it has no digest before that.
-        let user = user.clone().filter(|user| self.kind != PullKind::Job && state.access.covers(user.as_str()));
+        let user = user
+            .clone()
+            .filter(|user| self.kind != PullKind::Job && state.access.covers(Named::Service, user.as_str()));
         let (reference, is_workflow) = (reference.clone(), self.kind == PullKind::Workflow);
         let found = state.node.find_image(reference, user, is_workflow, refresh).await?;
         if !found.is_empty() {
@@ -141,7 +144,7 @@ impl Wanted {
         source: &Reference,
         progress: &Arc<Progress>,
     ) -> Result<Vec<Image>, Refusal> {
-        let (access, withheld) = match self.login(state, source.registry()).await {
+        let (access, withheld) = match self.login(state, source).await {
             Ok(access) => (access, None),
             // Public images need no login.
             Err(refusal) if refusal.code == RefusalCode::NotAllowed => (Access::default(), Some(refusal.message)),
@@ -182,16 +185,14 @@ impl Wanted {
         Ok(images)
     }
 
-    async fn login(&self, state: &ApiState, registry: &str) -> Result<Access, Refusal> {
-        let Ok(secret) = SecretName::new(&format!("{LOGIN_PREFIX}{registry}")) else {
-            return Ok(Access::default());
-        };
-        let unreadable = |why: &str| Refusal::unavailable(format!("cannot read the login `{secret}`: {why}"));
+    async fn login(&self, state: &ApiState, source: &Reference) -> Result<Access, Refusal> {
+        let registry = source.registry();
+        let unreadable = |why: &str| Refusal::unavailable(format!("cannot read the login for `{registry}`: {why}"));
         for _ in 0..LOGIN_LOOKS {
-            match state.node.registry_login(secret.clone(), self.user.clone()).await? {
+            match state.node.registry_login(source.clone(), self.user.clone(), self.kind == PullKind::Job).await? {
                 Login::Absent => return Ok(Access::default()),
                 Login::Awaited => tokio::time::sleep(LOGIN_LOOK_EVERY).await,
-                Login::Sealed { version, sealed } => {
+                Login::Sealed { secret, version, sealed } => {
                     let value = state
                         .vault
                         .open(secret.as_str(), version, &sealed)

@@ -58,6 +58,7 @@ impl Open {
                 scope: BTreeSet::new(),
                 allow: BTreeSet::new(),
                 rule: None,
+                limits: Default::default(),
             },
         };
         let mut tokens = Right::ALL.map(token).to_vec();

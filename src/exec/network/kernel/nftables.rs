@@ -25,6 +25,8 @@ pub(crate) type Map<'a> = (&'a str, &'a [Field]);
 pub(crate) enum Hook {
     BeforeTracking,
     TranslateInbound,
+    /// Packets of this host, with the destination that their sender has chosen.
+    BeforeLocalTranslation,
     TranslateLocal,
     TranslateOutbound,
     Forward,
@@ -69,6 +71,7 @@ impl Batch {
         let (kind, number, priority) = match hook {
             Hook::BeforeTracking => ("filter", libc::NF_INET_PRE_ROUTING, libc::NF_IP_PRI_RAW),
             Hook::TranslateInbound => ("nat", libc::NF_INET_PRE_ROUTING, libc::NF_IP_PRI_NAT_DST),
+            Hook::BeforeLocalTranslation => ("filter", libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_MANGLE),
             Hook::TranslateLocal => ("nat", libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_NAT_DST),
             Hook::TranslateOutbound => ("nat", libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC),
             Hook::Forward => ("filter", libc::NF_INET_FORWARD, libc::NF_IP_PRI_FILTER),
@@ -114,7 +117,9 @@ impl Batch {
 
 /// A value that consists of several fields, each padded to a register.
 fn concatenated(fields: &[Vec<u8>]) -> Attributes {
-    let padded = fields.iter().flat_map(|field| field.iter().copied().chain(std::iter::repeat(0)).take(4));
+    let padded = fields
+        .iter()
+        .flat_map(|field| field.iter().copied().chain(std::iter::repeat(0)).take(field.len().next_multiple_of(4)));
     rule::value(&padded.collect::<Vec<u8>>())
 }
 

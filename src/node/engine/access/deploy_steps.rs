@@ -206,15 +206,44 @@ impl ClusterState {
         }
     }
 
+    /// The holders of the tokens that have made a workflow, or one that it includes, use the workflow of someone else.
+    /// They have chosen its inputs.
+    pub(crate) fn includers(&self, name: &WorkflowName) -> BTreeSet<String> {
+        let holder = |file: &WorkflowFile| {
+            let holder = file.by.strip_suffix(&format!(" (token {})", file.deployer.as_ref()?.token_id))?;
+            Some(holder.trim_end_matches(" (page)").to_owned())
+        };
+        let (mut seen, mut open, mut found) = (BTreeSet::from([name]), vec![name], BTreeSet::new());
+        while let Some(known) = open.pop().and_then(|name| self.workflows.get(name)) {
+            let uses = known.outline.iter().flat_map(|outline| &outline.uses);
+            for (name, used) in uses.filter_map(|it| self.workflows.get_key_value(&WorkflowName::new(it).ok()?)) {
+                found.extend(holder(&known.file).filter(|own| holder(&used.file).as_ref() != Some(own)));
+                open.extend(seen.insert(name).then_some(name));
+            }
+        }
+        found
+    }
+
     /// Finds the running step whose token has this hash.
     pub(crate) fn identify_step(&self, hash: BlobHash) -> Answer {
         let (attempt, step) = self.runs.step_tokens().find(|(_, token)| token.hash == hash).ok_or_else(ended)?;
-        let Grant { right, run_as, scope, allow } = self.grant_of_token(step)?;
+        let Grant { right, run_as, scope, allow, limits, parts: _ } = self.grant_of_token(step)?;
         let (holder, now, author) = (format!("workflow {}", step.workflow), self.now.wall, self.me);
         let token = step.authority.deployer.as_ref().map(|deployer| format!(", token {}", deployer.token_id));
         let who = format!("{holder} (deployed by {}{})", step.authority.by, token.unwrap_or_default());
-        let token =
-            Token { hash: hash.0, right, holder, run_as, created: now, expires: now, author, scope, allow, rule: None };
+        let token = Token {
+            hash: hash.0,
+            right,
+            holder,
+            run_as,
+            created: now,
+            expires: now,
+            author,
+            scope,
+            allow,
+            rule: None,
+            limits,
+        };
         Ok(Response::StepIdentified { id: format!("{ID_PREFIX}{attempt}"), who, token: Box::new(token) })
     }
 

@@ -7,6 +7,7 @@
 
 mod affected;
 pub(crate) mod deploy_steps;
+mod memory;
 pub mod oidc;
 pub(crate) mod rules;
 mod scoped;
@@ -19,6 +20,8 @@ mod approval_tests;
 #[cfg(test)]
 mod manual_tests;
 #[cfg(test)]
+mod team_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod traffic_tests;
@@ -29,8 +32,8 @@ use std::fmt;
 
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
-use narun_crdt::access::{Action, Grant, Right};
-use narun_spec::{Privileges, ServiceSpec};
+use narun_crdt::access::{Action, Grant, Named, Right};
+use narun_spec::{Privileges, ServiceSpec, compose_key};
 
 pub use scoped::{is_problem_visible, service_of_instance};
 pub use token_users::TokenUsers;
@@ -60,6 +63,15 @@ impl Object {
     pub fn new(kind: &'static str, name: impl ToString) -> Self {
         Self { kind, name: name.to_string() }
     }
+
+    /// A job. A build counts as a part of its service.
+    pub fn of_job(spec: &ServiceSpec) -> Self {
+        Self::new(if spec.is_build() { "build" } else { "job" }, &spec.name)
+    }
+
+    pub fn is_in_scope(&self, grant: &Grant) -> bool {
+        grant.covers(Named::of(self.kind), &self.name)
+    }
 }
 
 impl fmt::Display for Object {
@@ -75,8 +87,12 @@ pub enum Affected {
     Action(Action),
     /// The request reads or changes this object.
     Name(Object),
-    /// The request defines a program: that of a service or job, or of this step.
-    NewProgram { step: Option<String>, privileges: Privileges },
+    /// The request defines a program. `label` names its step or its part.
+    NewProgram { label: Option<String>, privileges: Privileges },
+    /// The request gives a route to this host.
+    Host(String),
+    /// The request sets the memory of a program.
+    Memory(Demand),
     /// The request replaces, enters or deletes a program of `owner`, or changes `through`, which the program uses.
     /// `privileges` is `None` if a later version of narun wrote the program's specification.
     Program { owner: Object, through: Option<Object>, privileges: Option<Privileges> },
@@ -91,21 +107,36 @@ pub enum Affected {
     Reserved(String),
 }
 
+/// The memory that a service or a job may use.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Demand {
+    name: ServiceName,
+    is_job: bool,
+    instances: u64,
+    /// 0 means unlimited.
+    each_mb: u64,
+}
+
 /// Checks that a grant covers everything that a request affects.
 pub fn authorize(grant: &Grant, affected: impl IntoIterator<Item = Affected>) -> Result<(), Refusal> {
     affected.into_iter().try_for_each(|one| match one {
         Affected::Action(action) => check_action(grant, action),
         _ if grant.right == Right::Admin => Ok(()),
-        Affected::Name(object) if grant.covers(&object.name) => Ok(()),
+        Affected::Name(object) if object.is_in_scope(grant) => Ok(()),
         Affected::Name(object) => {
             let remedy = if object.kind == "job" { "; give the job such a name with `--name`" } else { "" };
             Err(Refusal::not_allowed(format!("{object} is outside this token's scope"))
                 .hint(scope_hint(grant) + remedy))
         }
-        Affected::NewProgram { step, privileges } => check_new(grant, &privileges).map_err(|refusal| match step {
-            Some(step) => Refusal { message: format!("step `{step}`: {}", refusal.message), ..refusal },
+        Affected::NewProgram { label, privileges } => check_new(grant, &privileges).map_err(|refusal| match label {
+            Some(label) => Refusal { message: format!("{label}: {}", refusal.message), ..refusal },
             None => refusal,
         }),
+        Affected::Host(host) if grant.limits.allows_host(&host) => Ok(()),
+        Affected::Host(host) => Err(Refusal::not_allowed(format!("this token does not allow routes for `{host}`"))
+            .hint(format!("the token is limited to the hosts {}", listed(&grant.limits.hosts)))),
+        // `check_memory` needs the other services too.
+        Affected::Memory(_) => Ok(()),
         Affected::Program { owner, through, privileges } => check_program(grant, &owner, through, privileges),
         Affected::Within { owner, through } => check_within(grant, &owner, through.as_ref()),
         Affected::Deployer { grant: Some(theirs), .. } if grant.reaches_as_far_as(&theirs) => Ok(()),
@@ -164,7 +195,10 @@ fn lack<'a>(grant: &Grant, privileges: &'a Privileges) -> Option<Lack<'a>> {
 fn check_new(grant: &Grant, privileges: &Privileges) -> Result<(), Refusal> {
     let text = match lack(grant, privileges) {
         None => return Ok(()),
-        Some(Lack::Setting(setting)) => return Err(needs_admin(grant, setting)),
+        Some(Lack::Setting(setting)) => {
+            let hint = compose_key(setting).map(|key| format!("in a Compose file, this comes from {key}"));
+            return Err(Refusal { hint, ..needs_admin(grant, setting) });
+        }
         Some(Lack::Owner(owner)) => {
             let text = format!("`mounts`: this token does not allow `{owner}` as the owner of a file");
             return Err(Refusal::not_allowed(text).hint("omit `owner`: the files then belong to the program's user"));
@@ -186,7 +220,7 @@ fn check_new(grant: &Grant, privileges: &Privileges) -> Result<(), Refusal> {
 fn check_within(grant: &Grant, owner: &Object, through: Option<&Object>) -> Result<(), Refusal> {
     // The message does not reveal a name that the request did not contain.
     let text = match through {
-        _ if grant.covers(&owner.name) => return Ok(()),
+        _ if owner.is_in_scope(grant) => return Ok(()),
         Some(through) => format!("{through} is used outside this token's scope"),
         None => format!("{owner} is outside this token's scope"),
     };

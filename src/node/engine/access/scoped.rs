@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use narun_crdt::access::Grant;
+use narun_crdt::access::{Grant, Named};
 
 use crate::apps::view::AppsView;
 use crate::certificates::view::{CertificateView, CertificatesView};
@@ -45,19 +45,21 @@ impl View {
         } = self;
         let grant = &apps.widened(grant);
         let mut apps = AppsView::clone(apps);
-        apps.all.retain(|name, _| grant.covers(name.as_str()));
-        Arc::make_mut(&mut apps.owners).retain(|name, _| grant.covers(name.as_str()));
+        apps.all.retain(|name, _| grant.covers(Named::Other, name.as_str()));
+        Arc::make_mut(&mut apps.owners).retain(|name, _| grant.covers(Named::Service, name.as_str()));
         Self {
-            services: covered(services, grant, |service| service.name.as_str()),
-            instances: covered(instances, grant, |instance| instance.service.as_str()),
-            leftover_runs: only(leftover_runs, |run| grant.covers(run.schedule.as_str())),
-            routes: only(routes, |route| route.service.as_ref().is_some_and(|name| grant.covers(name.as_str()))),
+            services: covered(services, grant, Named::Service, |service| service.name.as_str()),
+            instances: covered(instances, grant, Named::Service, |instance| instance.service.as_str()),
+            leftover_runs: only(leftover_runs, |run| grant.covers(Named::Service, run.schedule.as_str())),
+            routes: only(routes, |route| {
+                route.service.as_ref().is_some_and(|name| grant.covers(Named::Service, name.as_str()))
+            }),
             certificates: Arc::new(certificates_within(certificates, grant)),
-            files: covered(files, grant, |file| file.name.as_str()),
-            secrets: covered(secrets, grant, |secret| secret.name.as_str()),
-            volumes: covered(volumes, grant, |volume| volume.id.instance.service.as_str()),
+            files: covered(files, grant, Named::Input, |file| file.name.as_str()),
+            secrets: covered(secrets, grant, Named::Input, |secret| secret.name.as_str()),
+            volumes: covered(volumes, grant, Named::Service, |volume| volume.id.instance.service.as_str()),
             snapshots: Arc::new(snapshots.within(grant)),
-            workflows: covered(workflows, grant, |workflow| workflow.name.as_str()),
+            workflows: covered(workflows, grant, Named::Other, |workflow| workflow.name.as_str()),
             apps: Arc::new(apps),
             problems: only(problems, |problem| is_problem_visible(grant, problem)),
             nodes: Arc::new(nodes.iter().map(|node| node_within(node, grant)).collect()),
@@ -74,16 +76,17 @@ impl View {
 
 /// The rows of a list, which is sorted by `name`, that are in a grant's scope. Every request of a token calls this, so
 /// it visits only the names that start as one of the patterns does.
-fn covered<T: Clone>(all: &Arc<Vec<T>>, grant: &Grant, name: impl Fn(&T) -> &str) -> Arc<Vec<T>> {
+fn covered<T: Clone>(all: &Arc<Vec<T>>, grant: &Grant, kind: Named, name: impl Fn(&T) -> &str) -> Arc<Vec<T>> {
     if !grant.is_scoped() {
         return all.clone();
     }
-    let starts: BTreeSet<&str> = grant.scope.iter().filter_map(|pattern| pattern.split('*').next()).collect();
+    let starts: BTreeSet<&str> =
+        grant.scope.iter().chain(&grant.parts).filter_map(|pattern| pattern.split('*').next()).collect();
     let (mut rest, mut kept) = (all.as_slice(), Vec::new());
     for start in starts {
         rest = &rest[rest.partition_point(|row| name(row) < start)..];
         let (candidates, after) = rest.split_at(rest.partition_point(|row| name(row).starts_with(start)));
-        kept.extend(candidates.iter().filter(|row| grant.covers(name(row))).cloned());
+        kept.extend(candidates.iter().filter(|row| grant.covers(kind, name(row))).cloned());
         rest = after;
     }
     Arc::new(kept)
@@ -99,7 +102,8 @@ fn only<T: Clone>(all: &Arc<Vec<T>>, is_kept: impl Fn(&T) -> bool) -> Arc<Vec<T>
 /// The hosts on which a service in scope has a route.
 fn certificates_within(all: &CertificatesView, grant: &Grant) -> CertificatesView {
     let within = |row: &CertificateView| {
-        let services: Vec<_> = row.services.iter().filter(|name| grant.covers(name.as_str())).cloned().collect();
+        let services: Vec<_> =
+            row.services.iter().filter(|name| grant.covers(Named::Service, name.as_str())).cloned().collect();
         (!services.is_empty()).then(|| CertificateView { services, ..row.clone() })
     };
     CertificatesView { settings: all.settings.clone(), hosts: all.hosts.iter().filter_map(within).collect() }
@@ -110,7 +114,7 @@ fn node_within(node: &Arc<NodeView>, grant: &Grant) -> Arc<NodeView> {
         return node.clone();
     }
     let drain = node.drain.as_ref().map(|drain| {
-        let left = drain.left.iter().filter(|left| grant.covers(left.service.as_str()));
+        let left = drain.left.iter().filter(|left| grant.covers(Named::Service, left.service.as_str()));
         DrainView { left: left.cloned().collect(), ..drain.clone() }
     });
     Arc::new(NodeView { drain, programs: Default::default(), ..NodeView::clone(node) })
@@ -126,8 +130,10 @@ pub fn is_problem_visible(grant: &Grant, problem: &Problem) -> bool {
     let subject = problem.subject.as_str();
     match problem.code.words().1 {
         "node" | "ledger" => true,
-        "instance" | "volume" => grant.covers(service_of_instance(subject.split('/').next().unwrap_or(subject))),
-        _ => grant.covers(subject),
+        "instance" | "volume" => {
+            grant.covers(Named::Service, service_of_instance(subject.split('/').next().unwrap_or(subject)))
+        }
+        word => grant.covers(Named::of(word), subject),
     }
 }
 
@@ -149,7 +155,7 @@ mod tests {
         ) {
             names.sort();
             let (names, grant) = (Arc::new(names), Grant { scope, ..Grant::of(Right::Read) });
-            prop_assert_eq!(covered(&names, &grant, String::as_str), only(&names, |name| grant.covers(name)));
+            prop_assert_eq!(covered(&names, &grant, Named::Other, String::as_str), only(&names, |name| grant.covers(Named::Other, name)));
         }
     }
 
@@ -158,7 +164,7 @@ mod tests {
         let names: Arc<Vec<String>> = Arc::new((0..5_000).map(|number| format!("s{number:04}")).collect());
         let grant = Grant { scope: ["s001*", "s4999"].map(str::to_owned).into(), ..Grant::of(Right::Read) };
         let visits = Cell::new(0);
-        let found = covered(&names, &grant, |name| {
+        let found = covered(&names, &grant, Named::Other, |name| {
             visits.set(visits.get() + 1);
             name.as_str()
         });

@@ -23,7 +23,8 @@ impl ClusterState {
             Some(Ordering::Equal) | None => {}
         }
         if backups.iter().any(|backup| take.to.iter().any(|name| !backup.to.words().contains(&name.as_str()))) {
-            actions.push(Action::BackupManage);
+            // A deploy could declare the target.
+            actions.push(Action::ServiceDeploy);
         }
         actions
     }
@@ -53,9 +54,9 @@ mod tests {
             (narrow, Some(Consistency::Freeze), Some("nodes"), None),
             (narrow, Some(Consistency::Stop), None, Some("`service.control`")),
             (narrow, Some(Consistency::None), None, Some("`volume.write`")),
-            (narrow, None, Some("offsite"), Some("`admin`")),
+            (narrow, None, Some("offsite"), Some("`service.deploy`")),
             (operator, Some(Consistency::Stop), None, None),
-            (operator, None, Some("offsite"), Some("`admin`")),
+            (operator, None, Some("offsite"), Some("this token does not allow")),
         ] {
             let which = WhichVolumes { service: name("db"), index: None, name: None, node: None, unused: false };
             let to = to.into_iter().map(|target: &str| target.parse().unwrap()).collect();

@@ -212,7 +212,7 @@ impl World {
         self.ask(by, Request::Authorize(Intent::Enter(name(service))))?;
         let (instance, grant) = (
             InstanceId { service: name(service), index: 0 },
-            by.map(|by| self.solo.node.engine.cluster.tokens[&ticket_id(&[by as u8; 32])].grant()),
+            by.map(|by| self.solo.node.engine.cluster.tokens[&ticket_id(&[by as u8; 32])].grant().into()),
         );
         let exec =
             Exec { instance, job: None, command: vec![mark(by)], env: Vec::new(), terminal: None, grant, user: None };
@@ -324,7 +324,7 @@ fn check_marks(world: &World) -> Result<(), TestCaseError> {
             marks.extend(&in_volumes[&volume]);
         }
         for token in marks {
-            let is_in_scope = !is_service || grants()[token].covers(plan.instance.service.as_str());
+            let is_in_scope = !is_service || grants()[token].covers(Named::Service, plan.instance.service.as_str());
             prop_assert!(is_in_scope && is_ordinary(token, &plan.confinement), "token {token} reaches {plan:?}");
         }
     }
@@ -335,7 +335,7 @@ fn check_marks(world: &World) -> Result<(), TestCaseError> {
         let token = (0..grants().len()).find(|token| used.file.by == mark(Some(*token)));
         if let Some(token) = token.filter(|_| user.file.by == mark(None) && outline.uses.contains(used.name.as_str())) {
             let is_plain = |it: &Privileges| it.user.as_deref() == Some("app") && it.settings.is_empty();
-            let may_deploy = token > 0 && grants()[token].covers(user.name.as_str());
+            let may_deploy = token > 0 && grants()[token].covers(Named::Service, user.name.as_str());
             prop_assert!(may_deploy && outline.privileges.iter().all(is_plain), "token {token} feeds `{}`", user.name);
         }
     }
@@ -474,7 +474,7 @@ fn privileged_settings_need_an_administrator() {
     for (field, words) in [
         ("reach: host", "`reach: host`"),
         ("group: disk", "`group`"),
-        ("health: {http: {port: 80, address: 192.0.2.1}}", "`address` other than loopback"),
+        ("health: {http: {port: 80, address: 192.0.2.1}}", "`address` outside"),
         ("sockets: [{name: a, address: '127.0.0.1:443'}]", "below port 1024"),
         ("capabilities: [NET_RAW]", "`capabilities`"),
         ("mounts: [{path: k, source: {secret: a-key}, owner: root}]", "as the owner"),

@@ -13,6 +13,7 @@ use narun_ledger_core::survey::{Survey, UNSTARTED_MAX};
 
 use super::authorize;
 use crate::ClusterState;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::{NewToken, Request};
 use crate::out::Out;
@@ -51,10 +52,10 @@ impl ClusterState {
         if grant.right == Right::Admin {
             return Ok(None);
         }
-        authorize(
-            &self.grant_for(&grant, request),
-            self.affected_by(request, id, survey.unwrap_or(&Survey::default())),
-        )?;
+        let widened = self.grant_for(&grant, request);
+        let affected = self.affected_by(request, id, survey.unwrap_or(&Survey::default()));
+        let memory = self.check_memory(&widened, &affected);
+        authorize(&widened, affected).and(memory)?;
         let knows_jobs = survey.is_some_and(|survey| survey.unstarted.len() < UNSTARTED_MAX);
         if request.changes_secret() && (self.runs.runner().is_upgraded() || self.awaits_upgrade()) && !knows_jobs {
             let why = if survey.is_some() { "too many kinds of jobs are queued" } else { "the ledger is unavailable" };
@@ -89,9 +90,20 @@ pub(crate) fn create_token(cluster: &ClusterState, new: NewToken, out: &mut Out)
             .hint("see `narun token list` and revoke unused tokens"));
     }
     let now = cluster.now.wall;
-    let (Grant { right, run_as, scope, allow }, expires) = (grant, now.plus(ttl));
-    let token =
-        Token { hash: [0; 32], right, holder, run_as, created: now, expires, author: cluster.me, scope, allow, rule };
+    let (Grant { right, run_as, scope, allow, limits, parts: _ }, expires) = (grant, now.plus(ttl));
+    let token = Token {
+        hash: [0; 32],
+        right,
+        holder,
+        run_as,
+        created: now,
+        expires,
+        author: cluster.me,
+        scope,
+        allow,
+        rule,
+        limits,
+    };
     let token = Token { hash: token.hash_of(&secret), ..token };
     let key = DocKey::token(&ticket_id(&secret));
     out.put_document(&key, token.encode());
@@ -132,6 +144,9 @@ impl ClusterState {
     pub(super) fn check_grant(&self, grant: &Grant) -> Result<(), Refusal> {
         let invalid = |text: String| Refusal::invalid(text);
         grant.check().map_err(|(message, hint)| Refusal { hint, ..invalid(message) })?;
+        if !grant.limits.is_none() {
+            self.all_know("limits on hosts and memory", Feature::TokenLimits)?;
+        }
         let is_own = |user: &&String| user.split(':').any(is_root) || **user == self.config.user;
         if let Some(own) = grant.run_as.iter().find(is_own) {
             let text = format!(
@@ -184,7 +199,7 @@ mod tests {
         let is_allowed = |fields: &str| {
             let privileges =
                 narun_spec::ServiceSpec::parse(&format!("{{name: a, tag: v1, {fields}}}")).unwrap().privileges();
-            authorize(&grant, [crate::access::Affected::NewProgram { step: None, privileges }]).is_ok()
+            authorize(&grant, [crate::access::Affected::NewProgram { label: None, privileges }]).is_ok()
         };
         assert!(is_allowed("user: app"));
         for fields in [

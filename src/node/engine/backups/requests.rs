@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use narun_core::ids::{BlobHash, SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
+use narun_crdt::access::{Grant, Right};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::certificate::{Issued, current};
@@ -49,6 +50,11 @@ pub enum Request {
         expression: Option<String>,
         timezone: Option<String>,
         keep: Option<u32>,
+    },
+    /// Replace the patterns of the names for which tokens may use a target.
+    Limit {
+        name: TargetName,
+        users: Vec<String>,
     },
     Delete {
         name: TargetName,
@@ -111,12 +117,14 @@ pub(crate) fn backup_target_request(
             let schedule = cluster.timing(&name, old.schedule.clone(), expression, timezone)?;
             let keep = Some(keep.unwrap_or(old.keep)).filter(|keep| KEEP.contains(keep));
             let keep = keep.ok_or_else(|| Refusal::invalid(format!("`keep` must be between 1 and {}", KEEP.end())))?;
-            let description = Some(Target { schedule, keep, ..old }.to_description());
-            change_secret(
-                cluster,
-                NewSecret { name: secret_of(&name), description, services: None, nodes: None },
-                out,
-            )?;
+            change_target(cluster, &name, &Target { schedule, keep, ..old }, out)?;
+        }
+        Request::Limit { name, users } => {
+            cluster.all_know("`--for`", Feature::TokenLimits)?;
+            let as_scope = Grant { scope: users.into_iter().collect(), ..Grant::of(Right::Read) };
+            as_scope.check().map_err(|(message, hint)| Refusal { hint, ..Refusal::invalid(message) })?;
+            let (users, old) = (as_scope.scope.into_iter().collect(), cluster.backup_target(&name)?.target.clone());
+            change_target(cluster, &name, &Target { users, ..old }, out)?;
         }
         Request::Delete { name, force } => return delete_backup_target(cluster, &name, force, out),
         Request::Open(name) => {
@@ -143,6 +151,11 @@ pub(crate) fn backup_target_request(
     Ok(Response::Done)
 }
 
+fn change_target(cluster: &ClusterState, name: &TargetName, target: &Target, out: &mut Out) -> Result<(), Refusal> {
+    let description = Some(target.to_description());
+    change_secret(cluster, NewSecret { name: secret_of(name), description, services: None, nodes: None }, out).map(drop)
+}
+
 fn put_backup_target(
     cluster: &ClusterState,
     name: &TargetName,
@@ -161,7 +174,8 @@ fn put_backup_target(
         return Err(Refusal::conflict(format!("`{location}` already is the target `{other}`")));
     }
     let (schedule, keep) = old.map_or((None, KEEP_DEFAULT), |old| (old.schedule.clone(), old.keep));
-    sealed.new.description = Some(Target { location, key_name, schedule, keep, recovery }.to_description());
+    let users = old.map(|old| old.users.clone()).unwrap_or_default();
+    sealed.new.description = Some(Target { location, key_name, schedule, keep, recovery, users }.to_description());
     put_secret(cluster, sealed, out).map(drop)
 }
 
@@ -207,7 +221,7 @@ fn delete_backup_target(
 }
 
 impl ClusterState {
-    pub(super) fn backup_target(&self, name: &TargetName) -> Result<&TargetView, Refusal> {
+    pub(crate) fn backup_target(&self, name: &TargetName) -> Result<&TargetView, Refusal> {
         self.targets.all.get(name).ok_or_else(|| {
             Refusal::not_found(format!("no backup target is named `{name}`"))
                 .hint("`narun backup-target list` lists the targets, and `narun backup-target add` adds one")

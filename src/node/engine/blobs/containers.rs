@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, SecretName, ServiceName, WorkflowName};
 use narun_core::image::Image;
-use narun_core::oci::{Digest, Reference};
+use narun_core::oci::{self, Digest, Reference};
 use narun_core::platform::Platform;
 use narun_core::refusal::Refusal;
 use narun_core::release::Blob;
@@ -29,9 +29,6 @@ use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::secrets::ask_for_secret;
-
-/// The name of the secret with a registry's login is this prefix and the registry.
-pub const LOGIN_PREFIX: &str = "registry:";
 
 /// The maximum number of stored names. Each keeps its layers on three nodes.
 const NAMES_MAX: usize = 1_000;
@@ -55,8 +52,9 @@ pub enum ImageRequest {
     Layers,
     /// The login with which the image of `user` is pulled.
     Login {
-        secret: SecretName,
+        image: Reference,
         user: Option<ServiceName>,
+        is_job: bool,
     },
     /// Keep an image under its name.
     Name {
@@ -85,6 +83,7 @@ pub enum Login {
     /// Another node has been asked to share it.
     Awaited,
     Sealed {
+        secret: SecretName,
         version: u32,
         sealed: Vec<u8>,
     },
@@ -137,7 +136,7 @@ pub(crate) fn image_request(cluster: &ClusterState, request: ImageRequest, out: 
             });
             ImageResponse::Layers(layers)
         }
-        ImageRequest::Login { secret, user } => ImageResponse::Login(login(cluster, &secret, user.as_ref(), out)?),
+        ImageRequest::Login { image, user, .. } => ImageResponse::Login(login(cluster, &image, user.as_ref(), out)?),
         ImageRequest::Name { images, is_loaded } => name_image(cluster, images, is_loaded, out)?,
         ImageRequest::List => ImageResponse::Listed(cluster.listed_images()),
     }))
@@ -145,16 +144,14 @@ pub(crate) fn image_request(cluster: &ClusterState, request: ImageRequest, out: 
 
 fn login(
     cluster: &ClusterState,
-    name: &SecretName,
+    image: &Reference,
     user: Option<&ServiceName>,
     out: &mut Out,
 ) -> Result<Login, Refusal> {
-    let Some(secret) = cluster.secrets.all().get(name) else { return Ok(Login::Absent) };
-    if !secret.services.is_empty() && user.is_some_and(|user| cluster.login_user(name, user).is_none()) {
-        return Ok(Login::Absent);
-    }
+    let Some(name) = cluster.login_for(image, user) else { return Ok(Login::Absent) };
+    let secret = &cluster.secrets.all()[name];
     if secret.readers.iter().any(|reader| reader.node == cluster.me) {
-        return Ok(Login::Sealed { version: secret.version, sealed: secret.sealed.clone() });
+        return Ok(Login::Sealed { secret: name.clone(), version: secret.version, sealed: secret.sealed.clone() });
     }
     if !secret.nodes.is_empty() && !secret.nodes.contains(&cluster.me) {
         let text = format!("this node may not read the login `{name}`");
@@ -233,12 +230,8 @@ impl ClusterState {
         candidates.map(|images| named(images, reference)).find(is_usable).unwrap_or_default()
     }
 
-    /// The name in the `--for` of a login that covers `user`: its own, or that of its app.
-    pub(crate) fn login_user(&self, secret: &SecretName, user: &ServiceName) -> Option<&ServiceName> {
-        let names = &self.secrets.all().get(secret)?.services;
-        let is_app =
-            |name: &&ServiceName| user.as_str().strip_prefix(name.as_str()).is_some_and(|it| it.starts_with('-'));
-        names.get(user).or_else(|| names.iter().rfind(is_app))
+    pub(crate) fn login_for(&self, image: &Reference, user: Option<&ServiceName>) -> Option<&SecretName> {
+        oci::login::select(self.secrets.all().iter().map(|(name, secret)| (name, &secret.services)), image, user)
     }
 
     pub(crate) fn named_image(&self, key: &DocKey) -> Option<NamedImage> {
@@ -262,7 +255,7 @@ impl ClusterState {
         }
     }
 
-    fn listed_images(&self) -> Vec<ListedImage> {
+    pub(crate) fn listed_images(&self) -> Vec<ListedImage> {
         let mut listed: BTreeMap<(Reference, Platform, BlobHash), ListedImage> = BTreeMap::new();
         self.for_each_container(|image, user, since| {
             let Some(container) = image.container.as_deref() else { return };

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
 use narun_core::time::{Mono, Wall};
+use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::{Outcome, Task};
 use narun_crdt::certificate::{KEY_AREA, LETS_ENCRYPT, Record, Settings, current, id_of};
 use narun_crdt::doc_kind::DocKind;
@@ -148,6 +149,13 @@ impl CertificateTable {
 
     fn is_ordered(&self, host: &str) -> bool {
         self.hosts.get(host).is_some_and(|host| host.source == Source::Acme)
+    }
+
+    /// Deletes the certificate that a host has kept from an earlier owner.
+    pub(crate) fn forget(&self, host: &str, out: &mut Out) {
+        if self.records.contains_key(host) && !self.is_ordered(host) {
+            out.delete_document(&DocKey::certificate(&id_of(host)));
+        }
     }
 
     /// Reads the document of the settings, of a renewal or of a certificate.

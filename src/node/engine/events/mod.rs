@@ -6,7 +6,7 @@ pub mod ledger;
 
 use serde_json::{Value, json};
 
-use narun_crdt::access::{Action, Grant};
+use narun_crdt::access::{Action, Grant, Named};
 use narun_crdt::revision::Revision;
 use narun_ledger_core::event_queue::Event;
 use narun_ledger_core::job::Job;
@@ -31,8 +31,10 @@ pub fn is_visible(grant: &Grant, kind: &str, name: &str, job: Option<&Job>) -> b
         "job" => job
             .and_then(|job| minicbor::decode::<Revision>(&job.new.body.0).ok())
             .and_then(|revision| ServiceSpec::from_stored(&revision.spec).ok())
-            .is_some_and(|spec| grant.covers(spec.name.as_str())),
-        _ => grant.covers(name),
+            .is_some_and(|spec| crate::access::Object::of_job(&spec).is_in_scope(grant)),
+        "workflow" | "step" | "approval" | "queue" | "state" | "app" => grant.covers(Named::Other, name),
+        "secret" | "file" => grant.covers(Named::Input, name),
+        _ => grant.covers(Named::Service, name),
     }
 }
 

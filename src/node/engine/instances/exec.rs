@@ -35,7 +35,7 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
             None => return Err(gone()),
         },
     };
-    let other = rev.zip(user).map(|(rev, user)| as_user(rev, &user, grant.as_ref())).transpose()?;
+    let other = rev.zip(user).map(|(rev, user)| as_user(rev, &user, grant.as_deref())).transpose()?;
     // The node that received the request may not have known this revision yet.
     if let Some((grant, rev)) = grant.zip(rev) {
         let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(rev.spec.privileges()));

@@ -225,6 +225,7 @@ impl Start<'_> {
             network: names::own_network(self.rev, self.id),
             timeout_seconds: None,
             start_by: None,
+            teams: config.token_users.teams_of(self.rev, config),
         };
         if let Program::Image(Image { release: Some(_), .. }) = self.program {
             let (program, args) = spec.words_in_folder().unwrap_or_default();

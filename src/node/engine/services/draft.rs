@@ -123,6 +123,7 @@ impl ClusterState {
             origin: draft.origin.unwrap_or_else(|| self.origin_of(&spec.name)),
             observed: None,
             by: None,
+            team: self.requesting_team.clone(),
             places: None,
             app: None,
             renames: Vec::new(),
@@ -158,8 +159,17 @@ impl ClusterState {
         });
         let revision = self.revision(spec, draft, parent);
         let renames = self.next_renames(spec, revision.origin, app.as_ref().map(|of| &of.app));
-        let revision =
-            Revision { observed, app, by: self.requester.clone(), renames, built_with, chooses_order, ..revision };
+        let team = self.requesting_team.clone().or_else(|| known?.current.revision.team.clone());
+        let revision = Revision {
+            team,
+            observed,
+            app,
+            by: self.requester.clone(),
+            renames,
+            built_with,
+            chooses_order,
+            ..revision
+        };
         Revision { places: places.or_else(|| self.places_for(&revision)), ..revision }.within_limit()
     }
 

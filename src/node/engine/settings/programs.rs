@@ -4,11 +4,14 @@
 //! hash. The keeper enforces the refusal of root, by ID, at every start. The checks by name in this file only report
 //! the common cases earlier.
 
+use std::borrow::Cow;
+use std::path::Path;
+
 use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_core::user::is_root;
-use narun_spec::ServiceSpec;
+use narun_spec::{Privileges, ServiceSpec};
 
 use super::{Setting, Value};
 use crate::ClusterState;
@@ -27,6 +30,18 @@ const DEFAULT_PATHS: [&str; 2] = ["/usr", "/bin"];
 fn default_sandbox() -> Landlock {
     let paths = DEFAULT_PATHS.map(|path| PathRule { path: path.to_owned(), modes: Modes::of_letters("rx") });
     Landlock { groups: DEFAULT_GROUPS.into(), paths: paths.into(), ..Landlock::default() }
+}
+
+const ABOVE_CEILING: &str = "a sandbox that is wider than the cluster's default (`programs.ceiling`)";
+
+/// Whether rules open more of the host than the default sandbox. A relative path is in the program's own directory.
+fn is_wider(landlock: &Landlock) -> bool {
+    let is_within = |PathRule { path, modes }: &PathRule| {
+        let is_default = DEFAULT_PATHS.iter().any(|default| Path::new(path).starts_with(default))
+            && ["r", "x", "rx"].into_iter().any(|letters| Modes::of_letters(letters) == *modes);
+        (is_default || !path.starts_with('/')) && path.split('/').all(|name| name != "..")
+    };
+    !landlock.paths.iter().all(is_within) || landlock.groups.iter().any(|group| !DEFAULT_GROUPS.contains(group))
 }
 
 /// Whether a program would run as root on a node that does.
@@ -71,6 +86,17 @@ impl ClusterState {
         if values.text(Setting::DefaultMode) == Some("landlock") && confinement.reach != Some(Reach::Host) {
             confinement.landlock.get_or_insert_with(default_sandbox);
         }
+    }
+
+    /// The privileges of a program, including those that a setting reserves for `admin`.
+    pub(crate) fn privileges_of(&self, spec: &ServiceSpec) -> Privileges {
+        let (mut privileges, values, mut spec) = (spec.privileges(), self.values(), Cow::Borrowed(spec));
+        if values.flag(Setting::SandboxCeiling) && values.text(Setting::DefaultMode) == Some("landlock") {
+            self.apply_defaults(spec.to_mut());
+            let is_wider = spec.confinement.best_effort || spec.confinement.landlock.as_ref().is_some_and(is_wider);
+            privileges.settings.extend((is_wider && spec.container.image.is_none()).then_some(ABOVE_CEILING));
+        }
+        privileges
     }
 
     /// Applies the defaults to a new revision, job or step, and refuses one that would run as root against the setting.

@@ -65,6 +65,8 @@ settings! {
         "The `user` of new revisions and jobs that name none";
     DefaultMode "programs.mode" Cluster Choice(&["exec", "landlock"]), Fixed("exec"),
         "The `mode` of new revisions and jobs that are not sandboxed";
+    SandboxCeiling "programs.ceiling" Cluster Flag, Fixed("false"),
+        "Whether only `admin` may widen the default sandbox of `programs.mode`";
     AllowRoot "programs.allow-root" Cluster Flag, Fixed("true"),
         "Whether programs may run as root";
     NatsValues "compat.nats-values" Cluster Flag, Fixed("false"),

@@ -8,7 +8,7 @@ use super::*;
 use crate::input;
 use crate::tests::{Node, exchange, hear_version, two_nodes};
 
-fn change(node: &mut Node, name: &str, on: Option<&str>, value: Option<&str>) -> Result<Response, Refusal> {
+pub(crate) fn change(node: &mut Node, name: &str, on: Option<&str>, value: Option<&str>) -> Result<Response, Refusal> {
     let (setting, on) = (Setting::named(name).unwrap(), on.map(|name| NodeName::new(name).unwrap()));
     let request = Request::Change { setting, node: on, value: value.map(str::to_owned) };
     node.request(input::Request::Settings(Box::new(request)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use narun_core::ids::{NodeName, TargetName, VolumeId};
 use narun_core::time::Wall;
-use narun_crdt::access::Grant;
+use narun_crdt::access::{Grant, Named};
 use narun_crdt::snapshot::{Attempt, Cause, Snapshot, SnapshotId, State};
 
 use super::{Snapshots, Source, Stage};
@@ -63,8 +63,12 @@ impl SnapshotsView {
 
     /// The snapshots of the services in a grant's scope.
     pub(crate) fn within(&self, grant: &Grant) -> Self {
-        let all = self.all.iter().filter(|it| grant.covers(it.source.snapshot.volume.instance.service.as_str()));
-        let attempts = self.attempts.iter().filter(|(_, it)| grant.covers(it.instance.service.as_str()));
+        let all = self
+            .all
+            .iter()
+            .filter(|it| grant.covers(Named::Service, it.source.snapshot.volume.instance.service.as_str()));
+        let attempts =
+            self.attempts.iter().filter(|(_, it)| grant.covers(Named::Service, it.instance.service.as_str()));
         Self {
             all: all.cloned().collect(),
             attempts: attempts.cloned().collect(),

@@ -20,7 +20,7 @@ use crate::services::{Rev, Service};
 use crate::{ClusterState, EngineConfig};
 
 /// The loopback address of a target. It is outside 127.0.0.0/16, where resolvers and host names are.
-pub(super) fn address(entry: &Connect) -> Ipv4Addr {
+pub(crate) fn address(entry: &Connect) -> Ipv4Addr {
     let port = entry.port.as_ref().map(port_text).unwrap_or_default();
     let [x, y, z, ..] = BlobHash::of(format!("{}:{port}", entry.service).as_bytes()).0;
     Ipv4Addr::new(127, 1 + x % 254, y, 1 + z % 254)
@@ -146,7 +146,7 @@ impl ClusterState {
     }
 
     /// The entries of `connect` of the programs that this node runs, or may have to start at any moment.
-    pub(super) fn connects_here(&self) -> impl Iterator<Item = &Connect> {
+    pub(crate) fn connects_here(&self) -> impl Iterator<Item = &Connect> {
         let is_here = |name: &&ServiceName| {
             let is_assigned = || self.assignments.get(*name).into_iter().flatten().any(|one| one.is_of(&self.me));
             self.instances.has(name) || self.leases.is_ready(name, &self.me) || is_assigned()

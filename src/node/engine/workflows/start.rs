@@ -167,7 +167,8 @@ impl Starts {
             Cause::User => {}
             Cause::Webhook(commit) => new.commit = commit,
             Cause::Event(causes) => {
-                (new.causes, new.causers, new.origins) = (causes.workflows, causes.persons, causes.origins);
+                (new.causes, new.origins) = (causes.workflows, causes.origins);
+                new.causers.extend(causes.persons);
             }
             Cause::Slot(slot, overlap) => (new.slot, new.overlap) = (Some(slot), overlap),
         }
@@ -482,7 +483,8 @@ impl ClusterState {
     fn new_run(&self, id: WorkflowRunId, name: &WorkflowName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
         let missing = || Refusal::not_found(format!("no workflow `{name}`"));
         let file = &self.workflows.get(name).ok_or_else(missing)?.file;
-        Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
+        let causers = self.includers(name);
+        Ok(NewWorkflowRun { person: by.person, causers, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
     }
 
     /// Whether a run waits for the upgrade of the ledger: because the upgrade is imminent, or because the run has a

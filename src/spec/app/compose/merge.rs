@@ -11,7 +11,7 @@ use super::{EXTENSION, Host, forms, paths};
 use crate::mistake::{Mistake, Mistakes};
 use crate::tree::shortened;
 
-/// The maximum length of a chain of `extends`. Only a cycle reaches it.
+/// The maximum length of a chain of `extends`.
 const EXTENDS_MAX: usize = 32;
 
 /// All files as one document, in long forms.
@@ -72,7 +72,7 @@ impl Loader<'_> {
             return Err(wrong(&format!("found no service `{}`", shortened(&other))));
         }
         if depth == EXTENDS_MAX {
-            return Err(wrong("the services extend each other in a cycle"));
+            return Err(wrong(&format!("is nested too deeply, or in a cycle: the limit is {EXTENDS_MAX} services")));
         }
         let folder = file.as_ref().map_or(folder, |file| file.rsplit_once('/').map_or("", |(folder, _)| folder));
         let mut base = self.extended(source, &other, folder, depth + 1)?;

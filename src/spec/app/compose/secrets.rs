@@ -1,4 +1,4 @@
-//! Converts `secrets` and `configs` to mounts. Pure.
+//! Converts `secrets` and `configs` to mounts, and `secretEnv` to references. Pure.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use narun_core::secret_value::{SecretValue, VALUE_LEN_MAX};
 
 use super::keys::Keys;
 use super::service::Service;
-use super::{Project, paths};
+use super::{EXTENSION, Project, paths};
 use crate::app::secret_name;
 use crate::tree::{present, shortened};
 
@@ -65,6 +65,28 @@ impl Secrets {
                 declared.ignore(&["labels"], "narun reads no labels");
                 keys.finish();
                 declared.finish();
+            }
+        }
+    }
+
+    /// Stores the variables that `secretEnv` of `x-narun` names as secrets.
+    pub(super) fn store_variables(&mut self, service: &mut Service<'_>, project: &Project<'_>) {
+        let Some(names) = service.part.shift_remove("secretEnv") else { return };
+        let Ok(names) = serde_json::from_value::<Vec<String>>(names) else {
+            return service.keys.refuse(EXTENSION, "expected a list of names in `secretEnv`");
+        };
+        for name in names {
+            let variable = service.part.get_mut("env").and_then(|env| env.get_mut(&name));
+            let stored = variable.ok_or_else(|| "there is no such variable".to_owned()).and_then(|variable| {
+                // An empty value is no secret, and a map refers to one already.
+                let Some(text) = variable.as_str().filter(|text| !text.is_empty()) else { return Ok(()) };
+                let secret = secret_name(&project.name, &format!("{}-{name}", service.key))?;
+                self.values.insert(secret.clone(), storable(SecretValue::new(text.into()))?);
+                *variable = json!({ "secret": secret.as_str() });
+                Ok(())
+            });
+            if let Err(error) = stored {
+                service.keys.refuse(EXTENSION, format!("`{}` in `secretEnv`: {error}", shortened(&name)));
             }
         }
     }

@@ -124,6 +124,8 @@ pub(super) fn convert_all(
     for service in &mut services {
         let exposed = service.keys.texts("expose");
         extend(service, &exposed);
+        secrets.store_variables(service, project);
+        note_passwords(service);
         process::limit_restarts(service, !exposed.is_empty());
     }
     binds::resolve(&mut services, project);
@@ -304,12 +306,16 @@ fn extend(service: &mut Service<'_>, exposed: &[String]) {
         }
     }
     network::route_to_exposed(service, exposed);
+}
+
+fn note_passwords(service: &mut Service<'_>) {
     let env = service.part.get("env").and_then(Value::as_object).into_iter().flatten();
     let plain =
         env.filter(|(name, value)| value.as_str().is_some_and(|text| looks_secret(name, text) && !is_path(text)));
     let plain: Vec<String> = plain.map(|(name, _)| shortened(name)).collect();
     if !plain.is_empty() {
-        let message = format!("`{}`: stored unencrypted; use `secrets` for passwords", plain.join("`, `"));
+        let message =
+            format!("`{}`: stored unencrypted; list passwords in `secretEnv` of `x-narun`", plain.join("`, `"));
         service.keys.note("environment", message);
     }
 }

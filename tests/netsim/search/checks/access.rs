@@ -67,9 +67,48 @@ pub(in crate::search) fn judge(
         Request::Up(up) if !up.dry_run => up.parts.iter().map(|part| &part.spec).collect(),
         _ => Vec::new(),
     };
+    if grant.is_scoped() {
+        verdicts.push((Check::TokensStayWithinGrants, judge_view(token, view)));
+        verdicts.extend(specs.iter().map(|spec| (Check::TokensStayWithinGrants, judge_inputs(token, spec, view))));
+    }
     let claimed = specs.into_iter().filter(|spec| grant.is_scoped() && claims(spec).next().is_some());
     verdicts.extend(claimed.map(|spec| (Check::ClaimsHaveOwners, judge_claims(spec, host, view, history))));
     verdicts
+}
+
+/// A token sees nothing of the other team.
+fn judge_view(token: &Token, view: &View) -> Result<(), String> {
+    let seen = view.within(&token.grant);
+    let mut names = (seen.services.iter().map(|it| it.name.as_str()))
+        .chain(seen.instances.iter().map(|it| it.service.as_str()))
+        .chain(seen.routes.iter().filter_map(|it| Some(it.service.as_ref()?.as_str())))
+        .chain(seen.volumes.iter().map(|it| it.id.instance.service.as_str()))
+        .chain(seen.snapshots.all.iter().map(|it| it.volume.instance.service.as_str()))
+        .chain(seen.secrets.iter().map(|it| it.name.as_str()))
+        .chain(seen.files.iter().map(|it| it.name.as_str()))
+        .chain(seen.workflows.iter().map(|it| it.name.as_str()))
+        .chain(seen.problems.iter().map(|it| it.subject.as_str()));
+    let foreign = names.find(|name| team_of(name).is_some_and(|team| team != token.team));
+    foreign.map_or(Ok(()), |name| Err(format!("a token of {} sees {name}", token.team)))
+}
+
+/// A program gets something of the other team only if an administrator has arranged that.
+fn judge_inputs(token: &Token, spec: &ServiceSpec, view: &View) -> Result<(), String> {
+    let current = view.service(spec.name.as_str()).map(|it| &it.current.spec);
+    // An unchanged part of an app is not deployed again.
+    if current.is_some_and(|it| it.launch_hash_input() == spec.launch_hash_input()) {
+        return Ok(());
+    }
+    let secrets = spec.secrets().into_iter().filter(|name| {
+        !view.secrets.iter().any(|secret| secret.name == **name && secret.services.contains(&spec.name))
+    });
+    let files =
+        spec.files().filter(|name| !view.files.iter().any(|it| it.name == **name && it.services.contains(&spec.name)));
+    let targets = spec.traffic.connect.iter().filter(|it| current.is_none_or(|old| !old.traffic.connect.contains(it)));
+    let mut names =
+        secrets.map(|it| it.as_str()).chain(files.map(|it| it.as_str())).chain(targets.map(|it| it.service.as_str()));
+    let foreign = names.find(|name| team_of(name).is_some_and(|team| team != token.team));
+    foreign.map_or(Ok(()), |name| Err(format!("a token of {} gives {name} to {}", token.team, spec.name)))
 }
 
 /// What only one service can have.
@@ -104,6 +143,8 @@ pub(in crate::search) fn started(world: &World, run: &Run, release: &Release) {
     world.trace.check(Check::TokensStayWithinGrants, is_ordinary, || {
         format!("{} runs with {confinement:?}", run.plan.instance)
     });
+    let is_filtered = !grant.is_scoped() || !run.plan.teams.ids.is_empty();
+    world.trace.check(Check::TokensStayWithinGrants, is_filtered, || format!("{} has no team", run.plan.instance));
 }
 
 pub(in crate::search) fn check_notifications(world: &World) {

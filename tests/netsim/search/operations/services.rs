@@ -23,6 +23,7 @@ use narun_spec::{RunMode, ServiceSpec};
 use crate::operations::service_name;
 use crate::search::files::{SpecFile, Template};
 use crate::search::history::Release;
+use crate::search::names::{TEAMS, domain_of};
 use crate::search::renames;
 use crate::search::user::User;
 
@@ -50,6 +51,9 @@ async fn deploy(mut user: User, template: Template, suffixes: &[&str]) -> Option
     if user.setup.has_edits && user.dares(0.6) {
         user.author().edit(&mut file);
     }
+    if user.token.as_ref().is_some_and(|token| token.grant.is_scoped()) && user.dares(0.4) {
+        intrude(&mut user, &mut file);
+    }
     if user.careful.is_none() {
         file.program = user.author().program(&file);
     }
@@ -58,6 +62,26 @@ async fn deploy(mut user: User, template: Template, suffixes: &[&str]) -> Option
         file.fields["preDeploy"] = json!(["ends", code.to_string(), after_ms.to_string()]);
     }
     deploy_file(&mut user, name, file).await
+}
+
+/// Lets a file refer to something of the other team, or claim what both teams want.
+fn intrude(user: &mut User, file: &mut SpecFile) {
+    let other = TEAMS.into_iter().find(|team| *team != user.team).unwrap();
+    let route = |is_second| json!([{"host": domain_of(other, is_second), "tls": "off"}]);
+    let fixed = json!({"ports": [{"name": "http", "port": 6_000}], "replicas": 1});
+    let choices = match file.template {
+        Template::Web => vec![json!({"routes": route(false)}), json!({"routes": route(true)}), fixed],
+        Template::Worker => vec![fixed, json!({"connect": [format!("{other}-web")]})],
+        _ => Vec::new(),
+    };
+    let mount = json!({"mounts": [{"path": "other.conf", "source": {"objectStore": format!("{other}.conf")}}]});
+    let choices = [choices, vec![mount, json!({"env": {"KEY": {"secret": format!("{other}.key")}}})]].concat();
+    let mut changed = file.clone();
+    changed.fields.extend(user.pick(&choices).as_object().unwrap().clone());
+    changed.edits.push("the other team's".to_owned());
+    if changed.parsed("name").is_some() {
+        *file = changed;
+    }
 }
 
 /// What `narun deploy` does: a dry run, the upload, and the deploy.
@@ -219,7 +243,7 @@ pub(super) async fn exec(mut user: User) -> Option<()> {
         command,
         env: Vec::new(),
         terminal: None,
-        grant,
+        grant: grant.map(Box::new),
     })))
     .await
 }

@@ -23,6 +23,9 @@ const FIB_SADDR: i32 = 1;
 const FIB_DADDR: i32 = 1 << 1;
 const FIB_IIF: i32 = 1 << 3;
 
+/// `nft_socket_keys`.
+const SOCKET_CGROUPV2: i32 = 3;
+
 const ICMP_PORT_UNREACHABLE: u8 = 3;
 
 /// A field of a packet.
@@ -33,6 +36,8 @@ pub(crate) enum Field {
     Protocol,
     /// The destination port.
     Port,
+    /// The ID of the sending socket's cgroup, or of its ancestor, at this depth.
+    Cgroup(u8),
 }
 
 impl Field {
@@ -42,8 +47,13 @@ impl Field {
             Self::Source | Self::Destination => 7,
             Self::Protocol => 12,
             Self::Port => 13,
+            Self::Cgroup(_) => 46,
         };
-        fields.iter().fold((0, 0), |(all, len), field| (all << 6 | kind(field), len + 4))
+        fields.iter().fold((0, 0), |(all, len), field| (all << 6 | kind(field), len + 4 * field.registers()))
+    }
+
+    fn registers(self) -> i32 {
+        if matches!(self, Self::Cgroup(_)) { 2 } else { 1 }
     }
 }
 
@@ -114,7 +124,8 @@ impl Rule {
 
     /// Matches if the map has an entry for the packet.
     pub(crate) fn listed(self, (map, fields): Map<'_>) -> Self {
-        let loaded = fields.iter().zip(REGISTER..).fold(self, |rule, (field, register)| rule.load(*field, register));
+        let load = |(rule, at): (Self, i32), field: &Field| (rule.load(*field, at), at + field.registers());
+        let (loaded, _) = fields.iter().fold((self, REGISTER), load);
         loaded.push("lookup", new().text(1, map).number(2, REGISTER).number(3, REGISTER))
     }
 
@@ -159,6 +170,10 @@ impl Rule {
             Field::Destination => (libc::NFT_PAYLOAD_NETWORK_HEADER, 16, 4),
             Field::Port => (libc::NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2),
             Field::Protocol => return self.meta(libc::NFT_META_L4PROTO, register),
+            Field::Cgroup(depth) => {
+                return self
+                    .push("socket", new().number(1, SOCKET_CGROUPV2).number(2, register).number(3, depth.into()));
+            }
         };
         self.push("payload", new().number(1, register).number(2, base).number(3, offset).number(4, len))
     }

@@ -1,36 +1,40 @@
 //! Lists everything that a request names, replaces or feeds. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod inputs;
+mod references;
+mod workflows;
 
-use narun_core::ids::AppName;
-use narun_core::ids::{FileName, SecretName, ServiceName, VolumeId, VolumeName, WorkflowName};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use narun_core::ids::{AppName, NodeName};
+use narun_core::ids::{ServiceName, TargetName, VolumeId, VolumeName, WorkflowName};
 use narun_core::image::Image;
+use narun_core::oci::login::LoginName;
 use narun_crdt::access::Action;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::revision::Revision;
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::traffic::DEFAULT_PAGE;
-use narun_ledger_core::survey::{Survey, Work};
-use narun_spec::traffic::Tls;
-use narun_spec::workflow::{self, Workflow};
-use narun_spec::{QUEUE_DEFAULT, RunMode, ServiceSpec};
+use narun_ledger_core::survey::Survey;
+use narun_spec::workflow;
+use narun_spec::{NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
-use super::{Affected, Intent, Object};
+use super::{Affected, Demand, Intent, Object};
 use crate::ClusterState;
 use crate::apps::{AppRollback, Up};
 use crate::blobs::containers::ImageRequest;
-use crate::blobs::names::can_select;
 use crate::impact::Operation;
 use crate::input::{NewFile, NewSecret, Request};
-use crate::services::{Rev, Service, Used};
+use crate::services::{Rev, Service};
 use crate::view::RevisionHealth;
 
 impl ClusterState {
     /// Everything that a request of the token `token_id` affects. `survey` has the unstarted work, if the request
     /// [changes a secret](Request::changes_secret).
     pub(crate) fn affected_by(&self, request: &Request, token_id: &str, survey: &Survey) -> Vec<Affected> {
-        let mut list = List { cluster: self, token_id, survey, items: Vec::new() };
+        let mut list = List { cluster: self, token_id, survey, app: None, restorable: None, items: Vec::new() };
         list.request(request);
         list.items
     }
@@ -95,6 +99,10 @@ struct List<'a> {
     cluster: &'a ClusterState,
     token_id: &'a str,
     survey: &'a Survey,
+    /// The app that the request deploys.
+    app: Option<AppName>,
+    /// The deleted services, once a claim has needed them.
+    restorable: Option<Vec<Arc<ServiceSpec>>>,
     items: Vec<Affected>,
 }
 
@@ -148,7 +156,13 @@ impl List<'_> {
             // A snapshot runs only the commands that the service's deployer declared.
             Request::Snapshots(crate::snapshots::Request::Take(take)) => {
                 self.document(DocKind::Service(take.which.service.clone()));
-                self.items.extend(cluster.actions_of_snapshot(take).into_iter().map(Affected::Action));
+                let actions = cluster.actions_of_snapshot(take);
+                self.items.extend(actions.iter().copied().map(Affected::Action));
+                if actions.contains(&Action::ServiceDeploy) {
+                    self.service(&take.which.service, None);
+                    let targets = take.to.iter().filter_map(|name| TargetName::new(name.as_str()).ok());
+                    targets.for_each(|target| self.backup_target(&target, &take.which.service));
+                }
             }
             Request::Snapshots(crate::snapshots::Request::Delete { id, .. }) => {
                 for volume in cluster.snapshots.with_id(*id).map(|it| &it.volume) {
@@ -163,7 +177,7 @@ impl List<'_> {
             // A build writes to the cache of the service with its name and privileges.
             Request::PrepareBuilds(builds) => self.new_program(&builds.spec, None, &[]),
             Request::Authorize(Intent::UseJob(spec)) => {
-                self.program(Object::new("job", &spec.name), None, spec);
+                self.program(Object::of_job(spec), None, spec);
                 self.new_program(spec, None, &[]);
             }
             Request::Authorize(Intent::Enter(service)) => {
@@ -216,8 +230,8 @@ impl List<'_> {
                 let names = cluster.sharers(service).map(|sharer| &sharer.name).chain([service]);
                 names.for_each(|name| self.document(DocKind::Service(name.clone())));
             }
-            Request::Scale { service, .. }
-            | Request::Restart { service }
+            Request::Scale { service, node, replicas } => self.scaling(service, node.as_ref(), *replicas),
+            Request::Restart { service }
             | Request::Reload { service }
             | Request::Suspend { service, .. }
             | Request::OwnRuns { cron: service } => self.document(DocKind::Service(service.clone())),
@@ -305,22 +319,28 @@ impl List<'_> {
             ImageRequest::Find { user, .. } => {
                 user.iter().for_each(|user| self.document(DocKind::Service(user.clone())));
             }
-            ImageRequest::Login { secret, user } => {
-                let Some(known) = self.cluster.secrets.all().get(secret) else { return };
-                match user.as_ref().and_then(|user| self.cluster.login_user(secret, user)) {
-                    Some(user) => {
-                        self.document(DocKind::Service(user.clone()));
-                        self.named_user(user, &Object::new("secret", secret));
-                    }
-                    None if known.services.is_empty() => self.document(DocKind::Secret(secret.clone())),
-                    None => self.items.push(Affected::Reserved(format!("using `{secret}` for another name"))),
-                }
-            }
+            ImageRequest::Login { image, user, is_job } => self.login(image, user.as_ref(), *is_job),
             // The name selects the program of everyone's next deploy.
             ImageRequest::Name { .. } => self.items.push(Affected::Reserved("naming an image".to_owned())),
             // The API does not pass on the layers, and removes what is out of scope from the list.
             ImageRequest::Layers | ImageRequest::List => {}
         }
+    }
+
+    fn scaling(&mut self, name: &ServiceName, node: Option<&NodeName>, replicas: u32) {
+        self.document(DocKind::Service(name.clone()));
+        let Some(spec) = self.cluster.services.get(name).map(|service| &service.current.spec) else { return };
+        let (mut scaled, before) = (ServiceSpec::clone(spec), self.cluster.demand_of(spec));
+        match &mut scaled.placement {
+            Placement::Cluster { replicas: count } | Placement::EachNode { replicas: count } => *count = replicas,
+            Placement::Named(places) => {
+                let place = node.map_or_else(|| Place::Local, |node| Place::Node(node.clone()));
+                places.retain(|it| node.is_some() && it.node != place);
+                places.push(NamedPlace { node: place, replicas });
+            }
+        }
+        let after = self.cluster.demand_of(&scaled);
+        self.items.extend((after.instances > before.instances).then_some(Affected::Memory(after)));
     }
 
     fn deletion(&mut self, service: &ServiceName) {
@@ -334,12 +354,13 @@ impl List<'_> {
     /// A part that keeps its revision is not affected, so a token need not be able to deploy the app's database.
     fn up(&mut self, up: &Up) {
         self.document(DocKind::App(up.app.clone()));
+        self.app = Some(up.app.clone());
         // If the request is invalid, every part counts, so that the refusal reveals nothing outside the scope.
         let plan = self.cluster.plan_up(up).ok();
         for (at, part) in up.parts.iter().enumerate() {
             if plan.as_ref().is_none_or(|plan| plan.parts[at].draft.is_some()) {
                 match part.owns_shared_volumes() {
-                    true => self.document(DocKind::Service(part.spec.name.clone())),
+                    true => self.shared_volumes(&part.spec),
                     false => self.revision(&part.spec, &part.images, &part.files),
                 }
                 if part.owns_shared_volumes() || part.spec.shares_volumes() {
@@ -356,8 +377,15 @@ impl List<'_> {
         plan.iter().for_each(|plan| self.removed_parts(&plan.removed));
     }
 
+    /// The part that owns the shared volumes of an app, and has no program.
+    fn shared_volumes(&mut self, spec: &ServiceSpec) {
+        self.document(DocKind::Service(spec.name.clone()));
+        self.references(spec, &[]);
+    }
+
     fn app_rollback(&mut self, rollback: &AppRollback) {
         self.document(DocKind::App(rollback.app.clone()));
+        self.app = Some(rollback.app.clone());
         let Ok(plan) = self.cluster.plan_app_rollback(rollback) else { return };
         for name in plan.secrets.keys() {
             self.items.push(Affected::Action(Action::SecretWrite));
@@ -372,6 +400,7 @@ impl List<'_> {
             }
             self.renamed_volumes(&planned.spec, Some(&rollback.app));
             if is_owner {
+                self.shared_volumes(&planned.spec);
                 continue;
             }
             self.deleted_service(&planned.spec.name, true);
@@ -385,6 +414,12 @@ impl List<'_> {
         for service in services {
             self.items.push(Affected::Action(Action::ServiceDelete));
             self.deletion(service);
+            self.items.push(Affected::Memory(Demand {
+                name: service.clone(),
+                is_job: false,
+                instances: 0,
+                each_mb: 0,
+            }));
         }
     }
 
@@ -435,7 +470,11 @@ impl List<'_> {
     }
 
     fn program(&mut self, owner: Object, through: Option<&Object>, spec: &ServiceSpec) {
-        self.items.push(Affected::Program { owner, through: through.cloned(), privileges: Some(spec.privileges()) });
+        self.items.push(Affected::Program {
+            owner,
+            through: through.cloned(),
+            privileges: Some(self.cluster.privileges_of(spec)),
+        });
     }
 
     fn unknown_program(&mut self, owner: Object, through: Option<&Object>) {
@@ -444,26 +483,16 @@ impl List<'_> {
 
     /// A program that the request defines, and what the program can read. `own` are the files that come with it.
     fn new_program(&mut self, spec: &ServiceSpec, step: Option<&str>, own: &[NewFile]) {
-        let cluster = self.cluster;
         match &spec.mode {
-            RunMode::Job(job) => {
-                self.name("job", &spec.name);
-                if job.queue.as_str() != QUEUE_DEFAULT {
-                    self.name("queue", &job.queue);
-                }
-            }
+            RunMode::Job(_) => self.items.push(Affected::Name(Object::of_job(spec))),
             RunMode::Service | RunMode::Cron(_) => self.document(DocKind::Service(spec.name.clone())),
         }
-        self.items.push(Affected::NewProgram { step: step.map(str::to_owned), privileges: spec.privileges() });
-        for name in spec.secrets() {
-            let users = cluster.secrets.all().get(name).map(|secret| &secret.services);
-            self.read(Object::new("secret", name), users, &spec.name);
-        }
-        // With `onChange`, a program gets the shared file of the same name instead of its own.
-        let is_own = |name: &&FileName| !spec.on_change.is_followed() && own.iter().any(|file| file.name == **name);
-        for name in spec.files().filter(|name| !is_own(name)) {
-            self.read(Object::new("shared file", name), cluster.files.get(name).map(|file| &file.services), &spec.name);
-        }
+        let part = self.app.as_ref().and_then(|app| spec.name.as_str().strip_prefix(&format!("{app}-")));
+        let label = step.map(|step| format!("step `{step}`")).or(part.map(|part| format!("service `{part}`")));
+        self.items.push(Affected::NewProgram { label, privileges: self.cluster.privileges_of(spec) });
+        // A build has the limit of its service, which is not running yet or is about to be replaced.
+        self.items.extend((!spec.is_build()).then(|| Affected::Memory(self.cluster.demand_of(spec))));
+        self.references(spec, own);
     }
 
     /// A secret or file that a new program reads under the name `reader`. If its `--for` has that name, it need not be
@@ -475,9 +504,11 @@ impl List<'_> {
         }
     }
 
-    /// The service and the workflow that a name in `--for` refers to.
+    /// The service, the app and the workflow that a name in `--for` refers to.
     fn named_user(&mut self, name: &ServiceName, through: &Object) {
-        self.service(name, Some(through));
+        let parts = name.as_str().parse().map(|app| self.cluster.live_parts(&app)).unwrap_or_default();
+        let is_login = through.kind == "secret" && LoginName::of_secret(&through.name).is_some();
+        parts.iter().filter(|_| is_login).chain([name]).for_each(|it| self.service(it, Some(through)));
         self.workflow(&WorkflowName::from_service_name(name), Some(through));
     }
 
@@ -487,7 +518,7 @@ impl List<'_> {
         self.service(&spec.name, None);
         self.deleted_service(&spec.name, false);
         self.users_of_programs(spec, images);
-        self.traffic(spec);
+        self.new_part(&spec.name);
         self.mounted_volumes(spec, self.cluster.origin_of(&spec.name));
     }
 
@@ -501,55 +532,6 @@ impl List<'_> {
             } else if let Some(id) = held.find(|id| id.origin == origin && id.name == *name) {
                 self.volume(id);
             }
-        }
-    }
-
-    /// The services that a new revision shares a host with or connects to, and the secrets of its routes. What
-    /// the service already has does not count, because its deployer has accepted that.
-    fn traffic(&mut self, spec: &ServiceSpec) {
-        let (cluster, name) = (self.cluster, &spec.name);
-        let routes = spec.traffic.routes.iter().filter(|route| !cluster.traffic.serves(name, route));
-        for (host, tls) in routes.map(|route| (&route.host, &route.tls)).collect::<BTreeMap<_, _>>() {
-            // A host takes its requests from the wildcard that matches it.
-            let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-            for other in [host, &wildcard].into_iter().flat_map(|host| cluster.traffic.host_services(host)) {
-                self.service(other, Some(&Object::new("host", host)));
-            }
-            if let Tls::Secret(secret) = tls {
-                self.read(
-                    Object::new("secret", secret),
-                    cluster.secrets.all().get(secret).map(|it| &it.services),
-                    name,
-                );
-            }
-        }
-        let passwords = spec.traffic.routes.iter().filter_map(|route| route.options.basic_auth.as_ref());
-        for secret in
-            passwords.filter(|secret| !cluster.traffic.passwords().any(|(it, _, of)| (it, of) == (secret, name)))
-        {
-            self.read(Object::new("secret", secret), cluster.secrets.all().get(secret).map(|it| &it.services), name);
-        }
-        let before = cluster.services.get(name).map_or(&[][..], |service| &service.current.spec.traffic.connect);
-        for entry in spec.traffic.connect.iter().filter(|entry| !before.contains(entry)) {
-            self.document(DocKind::Service(entry.service.clone()));
-            self.service(&entry.service, None);
-        }
-    }
-
-    /// The services whose routes use a secret as their certificate or for their passwords, and the settings that use
-    /// it.
-    fn users_in_traffic(&mut self, name: &SecretName) {
-        let (cluster, tls) = (self.cluster, Tls::Secret(name.clone()));
-        let users =
-            cluster.traffic.declared().filter(|(_, it)| it.tls == tls || it.options.basic_auth.as_ref() == Some(name));
-        for user in users.map(|(spec, _)| &spec.name).collect::<BTreeSet<_>>() {
-            self.service(user, Some(&Object::new("secret", name)));
-        }
-        if cluster.traffic.api_tls() == Some(&tls) {
-            self.items.push(Affected::Reserved("changing the certificate of the API's route".to_owned()));
-        }
-        if cluster.certificates.is_external_key(name) {
-            self.items.push(Affected::Reserved("changing the key of the external account at the CA".to_owned()));
         }
     }
 
@@ -627,201 +609,5 @@ impl List<'_> {
             self.program(Object::new("deleted service", &spec.name), None, &last.spec);
         }
         self.mounted_volumes(spec, origin);
-    }
-
-    /// The programs of an existing workflow and of all workflows that include it. The steps of a run pass outputs and
-    /// files to each other, so what reaches one step reaches them all.
-    fn workflow(&mut self, name: &WorkflowName, through: Option<&Object>) {
-        let cluster = self.cluster;
-        let found = cluster.workflows_including(name);
-        let itself = Object::new("workflow", name);
-        for (user, known) in found.into_iter().filter_map(|user| cluster.workflows.get_key_value(user)) {
-            let (owner, through) = (Object::new("workflow", user), through.or((user != name).then_some(&itself)));
-            let Some(outline) = &known.outline else {
-                self.unknown_program(owner, through);
-                continue;
-            };
-            for privileges in &outline.privileges {
-                let (owner, through, privileges) = (owner.clone(), through.cloned(), Some(privileges.clone()));
-                self.items.push(Affected::Program { owner, through, privileges });
-            }
-            // A workflow without programs of its own still decides when those of others run, and with which inputs.
-            let own = cluster.tokens.get(self.token_id).map(|token| token.grant());
-            if known.file.deployer.as_ref().is_none_or(|deployer| Some(&deployer.grant) != own.as_ref()) {
-                self.foreign_workflow(owner, through, outline);
-            }
-        }
-        self.items.extend(cluster.deployers_behind(name, through));
-    }
-
-    /// A workflow that was deployed with other rights is affected like the workflows that it uses.
-    fn foreign_workflow(&mut self, owner: Object, through: Option<&Object>, outline: &workflow::outline::Outline) {
-        let cluster = self.cluster;
-        self.items.push(Affected::Within { owner: owner.clone(), through: through.cloned() });
-        self.items.push(Affected::Data(owner.to_string()));
-        let (mut found, mut open) = (BTreeSet::new(), vec![outline]);
-        while let Some(outline) = open.pop() {
-            let used = cluster.outlines().filter(|(name, _)| outline.uses.contains(name.as_str()));
-            for (_, used) in used.filter(|(name, _)| found.insert(*name)) {
-                open.push(used);
-                self.items.extend(used.privileges.iter().map(|privileges| Affected::Program {
-                    owner: owner.clone(),
-                    through: through.cloned(),
-                    privileges: Some(privileges.clone()),
-                }));
-            }
-        }
-    }
-
-    fn replaced_workflow(&mut self, name: &WorkflowName) {
-        self.document(DocKind::Workflow(name.clone()));
-        self.workflow(name, None);
-    }
-
-    fn new_workflow(&mut self, text: &str) {
-        let Ok(parsed) = Workflow::parse(text) else {
-            return self.items.push(Affected::Reserved("storing an invalid workflow".to_owned()));
-        };
-        self.document(DocKind::Workflow(parsed.name.clone()));
-        for step in &parsed.steps {
-            match &step.work {
-                workflow::Work::Job { spec, recipe } => {
-                    self.new_program(spec, Some(&step.name), &[]);
-                    self.items.extend(recipe.deploy.as_ref().map(|_| Affected::Action(Action::ServiceDeploy)));
-                    if let Some(pattern) = recipe.state_pattern() {
-                        self.items.extend([Action::StateRead, Action::StateWrite].map(Affected::Action));
-                        self.state(&pattern);
-                    }
-                    if let Some(name) = recipe.image.trim().split(':').next().filter(|name| !name.is_empty()) {
-                        self.name("program of", name);
-                    }
-                }
-                workflow::Work::Uses { workflow, .. } => {
-                    self.name("workflow", workflow);
-                    self.items.push(Affected::Action(Action::WorkflowRun));
-                }
-                workflow::Work::Approval(_) => {}
-            }
-        }
-        self.webhook_secrets(&parsed);
-        self.replaced_workflow(&parsed.name);
-    }
-
-    /// The node reads these secrets for the workflow, and sends one of them to a URL in the file. That needs the same
-    /// rights as a step that reads them.
-    fn webhook_secrets(&mut self, parsed: &Workflow) {
-        let has_program = parsed.steps.iter().any(|step| matches!(step.work, workflow::Work::Job { .. }));
-        for name in parsed.triggers.webhook.iter().flat_map(|webhook| webhook.secrets()) {
-            if !has_program {
-                let what = "a secret in the webhook of a workflow that runs no program of its own";
-                self.items.push(Affected::Reserved(what.to_owned()));
-            }
-            let users = self.cluster.secrets.all().get(name).map(|secret| &secret.services);
-            self.read(Object::new("secret", name), users, &parsed.name.to_service_name());
-        }
-    }
-
-    /// The workflows whose `image` may select one of a revision's binaries.
-    fn users_of_programs(&mut self, spec: &ServiceSpec, images: &[Image]) {
-        let (cluster, through) = (self.cluster, Object::new("program of", &spec.name));
-        let selects = |name: &String| images.iter().any(|image| can_select(name, &spec.name, &spec.tag, image));
-        for (workflow, _) in cluster.outlines().filter(|(_, outline)| outline.images.iter().any(selects)) {
-            self.workflow(workflow, Some(&through));
-        }
-    }
-
-    fn new_file(&mut self, new: &NewFile) {
-        let known = self.cluster.files.get(&new.name);
-        self.document(DocKind::File(new.name.clone()));
-        // A deploy brings its own files. Any other file needs the action.
-        let is_own = |service: &ServiceName| {
-            let has_its_name = new.name.as_str().starts_with(&format!("{service}."));
-            known.map_or(has_its_name, |known| known.service.as_ref() == Some(service))
-        };
-        if !new.service.as_ref().is_some_and(is_own) {
-            self.items.push(Affected::Action(Action::FileWrite));
-        }
-        self.file(&new.name);
-        new.services.iter().flatten().for_each(|user| self.document(DocKind::Service(user.clone())));
-    }
-
-    /// A change of a shared file, which may not exist yet.
-    fn file(&mut self, name: &FileName) {
-        self.users_of_file(name);
-        if let Some(known) = self.cluster.files.get(name) {
-            self.stored(Object::new("shared file", name), &known.services);
-        }
-    }
-
-    fn users_of_file(&mut self, name: &FileName) {
-        let mounts = |spec: &ServiceSpec| spec.files().any(|file| file == name);
-        self.users(&Object::new("shared file", name), &Used::File(name.clone()), mounts, |outline| {
-            outline.files.contains(name)
-        });
-    }
-
-    fn new_secret(&mut self, new: &NewSecret) {
-        let cluster = self.cluster;
-        self.document(DocKind::Secret(new.name.clone()));
-        self.secret(&new.name);
-        new.services.iter().flatten().for_each(|user| self.document(DocKind::Service(user.clone())));
-        let Some((known, names)) = cluster.secrets.all().get(&new.name).zip(new.nodes.as_ref()) else { return };
-        let is_listed = |name| cluster.nodes.by_name(name).is_some_and(|member| known.nodes.contains(&member.key));
-        if !known.nodes.is_empty() && (names.is_empty() || !names.iter().all(is_listed)) {
-            self.items.push(Affected::Reserved(format!("letting more nodes read the secret `{}`", new.name)));
-        }
-    }
-
-    /// A change of a secret, which may not exist yet.
-    fn secret(&mut self, name: &SecretName) {
-        let (cluster, through) = (self.cluster, Object::new("secret", name));
-        let used = Used::Secret(name.clone());
-        self.users(&through, &used, |spec| spec.uses_secret(name), |outline| outline.secrets.contains_key(name));
-        self.users_in_traffic(name);
-        // Jobs and steps get the value that a secret has when they start.
-        for (work, body) in &self.survey.unstarted {
-            match cluster.rev_of_job(body) {
-                Some(rev) if !rev.spec.uses_secret(name) => continue,
-                Some(rev) => self.program(Object::new("queued job", &rev.spec.name), Some(&through), &rev.spec),
-                None => self.unknown_program(Object::new("queued job", work), Some(&through)),
-            }
-            if let Work::WorkflowRun(workflow, _) = work {
-                self.workflow(workflow, Some(&through));
-            }
-        }
-        if let Some(known) = cluster.secrets.all().get(name) {
-            self.stored(through, &known.services);
-        }
-    }
-
-    /// An existing secret or file, with the names in its `--for`.
-    fn stored(&mut self, object: Object, users: &BTreeSet<ServiceName>) {
-        for user in users {
-            self.items.push(Affected::Within { owner: Object::new("service", user), through: Some(object.clone()) });
-            self.named_user(user, &object);
-        }
-        self.items.push(Affected::Data(object.to_string()));
-    }
-
-    /// The services and workflows that use a secret or a file, and those of which this version cannot tell.
-    fn users(
-        &mut self,
-        through: &Object,
-        used: &Used,
-        service_uses: impl Fn(&ServiceSpec) -> bool,
-        steps_use: impl Fn(&workflow::outline::Outline) -> bool,
-    ) {
-        let cluster = self.cluster;
-        for service in cluster.services.users(used) {
-            for rev in cluster.live_revisions(service).filter(|rev| service_uses(&rev.spec)) {
-                self.program(Object::new("service", &service.name), Some(through), &rev.spec);
-            }
-        }
-        for name in cluster.services.unreadable() {
-            self.unknown_program(Object::new("service", name), Some(through));
-        }
-        for (name, _) in cluster.workflows.iter().filter(|(_, it)| it.outline.as_deref().is_none_or(&steps_use)) {
-            self.workflow(name, Some(through));
-        }
     }
 }
