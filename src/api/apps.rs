@@ -90,6 +90,7 @@ pub(crate) async fn up(
     Body(asked): Body<wire::Up>,
 ) -> Result<Revised, ApiError> {
     let app = parse_name::<AppName>(&asked.app)?;
+    state.access.asks_about(&app);
     let mut parts: Vec<NewPart> = asked.parts.iter().map(new_part).collect::<Result<_, _>>()?;
     for part in &mut parts {
         let sent = std::mem::take(&mut part.images);
@@ -216,8 +217,11 @@ fn respond(app: &AppName, revised: AppRevised) -> Revised {
         spec: spec.as_ref().map(ServiceSpec::to_yaml),
         notes,
     };
+    let changes = parts.iter().filter(|it| it.change != PartChange::Unchanged);
+    let changes = changes.map(|it| format!(", {} {}", it.service, format!("{:?}", it.change).to_lowercase()));
+    let detail = [format!("revision {revision}")].into_iter().chain(changes).collect();
     let (id, parts) = (id.map(|id| id.to_string()), parts.into_iter().map(part).collect());
     let revised =
         wire::AppRevised { app: app.to_string(), revision, id, changed, parts, secrets, set_elsewhere: Vec::new() };
-    (Extension(subject), Extension(Detail(format!("revision {revision}"))), Json(revised))
+    (Extension(subject), Extension(Detail(detail)), Json(revised))
 }

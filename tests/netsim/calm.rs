@@ -71,7 +71,8 @@ impl Calm {
         // An even number is a change in progress. A voter that it removes can have the longest log, and then neither
         // votes for others nor stands for election.
         if self.may_change_voters && voters.is_multiple_of(2) {
-            return present == voters;
+            // Members that have never been voters know of none.
+            return present == voters && voters > 0;
         }
         2 * present > voters + usize::from(self.may_change_voters && present < voters)
     }

@@ -184,7 +184,8 @@ fn each_action_is_enough_for_its_command_and_for_no_other() {
         failed.extend((answer.code != 0).then(|| format!("{action}: {line}: {}", answer.stderr)));
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    let entries = cluster[0].json(&words("audit --holder ci"));
+    let mut entries = cluster[0].json(&words("audit --holder ci"));
+    entries.as_array_mut().unwrap().retain(|entry| entry["action"] != "refused");
     let other_id = text(&serde_json::from_str::<Value>(&other.curl("/v1/session", &[])).unwrap()["id"]);
     assert!(entries.as_array().unwrap().len() >= 14 && !entries.to_string().contains(&other_id), "{entries}");
 

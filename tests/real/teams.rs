@@ -106,9 +106,26 @@ fn each_team_keeps_its_own_login_for_a_registry() {
 }
 
 #[test]
+fn a_checkout_without_the_value_of_a_secret_variable_keeps_the_stored_one() {
+    let Some(image) = TestImage::busybox().filter(|_| crate::host::is_root()) else { return };
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    image.config(json!({ "Cmd": ["sleep", "999"], "StopSignal": "SIGKILL" })).load(node, "localhost:1/db");
+    let db = "image: 'localhost:1/db', network_mode: none, environment: {KEY: '${GIVEN}'}, x-narun: {secretEnv: [KEY]}";
+    let file = cluster.file("shop/compose.yaml", format!("services: {{db: {{{db}}}}}"));
+    node.run(&["up", &file]).refused(1, &["shop.db-KEY"]);
+    Answer::of(node.command(&["up", &file]).env("GIVEN", "hunter2")).done();
+    node.ok(&["up", &file]);
+    assert_eq!(node.ok(&["exec", "shop-db-0", "--", "sh", "-c", "echo $KEY"]), "hunter2\n");
+    assert!(!node.json(&["service", "history", "shop-db"]).to_string().contains("hunter2"));
+    node.ok(&["job", "run", "--secret", "A=shop.db-KEY", "--name", "shop-db", "--", "/bin/echo", "hunter2"]);
+    assert!(!node.ok(&["audit"]).contains("hunter2"));
+}
+
+#[test]
 fn the_audit_log_has_changes_and_refusals() {
     let mut cluster = Cluster::start(1);
-    let [shop, _] = clients(&mut cluster[0], &["--hosts", "*.Shop.test", "--max-memory", "1G"]);
+    let [shop, bank] = clients(&mut cluster[0], &["--hosts", "*.Shop.test", "--max-memory", "1G"]);
     let (node, sleeper) = (&cluster[0], cluster.sleeper());
     let token = node.json(&["token", "list"])[0].take();
     assert_eq!((&token["hosts"], &token["max_memory_mb"]), (&json!(["*.shop.test"]), &json!(1_024)));
@@ -117,6 +134,9 @@ fn the_audit_log_has_changes_and_refusals() {
         shop.run(&["service", "stop", "bank-db"]).refused(1, &["scope"]);
         shop.run(&["deploy", "--name", "bank-web", "--tag", "v1", &sleeper]).refused(1, &["scope"]);
     }
+    node.ok(&["token", "revoke", &bank.token]);
+    bank.run(&["status"]).refused(1, &[]);
+    assert_eq!(entries(node, &["--action", "refused", "--name", "token"]).len(), 1);
     let refused = entries(node, &["--action", "refused", "--holder", "shop", "--name", "bank-*"]);
     let stops = refused.iter().filter(|it| text(&it["detail"]).starts_with("stop-service: ")).count();
     assert!(stops == 1 && refused.iter().any(|it| it["subject"] == "bank-web"), "{refused:?}");
@@ -211,7 +231,9 @@ fn a_planted_secret_appears_in_no_output_file_or_message() {
                  job list|workflow runs|logs shop-web|app info shop";
     for line in lists.split('|').map(str::to_owned).chain([format!("job info {job}"), format!("job logs {job}")]) {
         let words: Vec<&str> = line.split(' ').collect();
-        outputs.extend([node.ok(&words), node.json(&words).to_string()].map(|shown| (line.clone(), shown)));
+        outputs.extend(
+            [node.ok(&words), node.ok(&[&words[..], &["-o", "json"]].concat())].map(|shown| (line.clone(), shown)),
+        );
     }
     let (spec, bearer) =
         (format!("{}/v1/jobs/{job}/spec", reader.url), format!("Authorization: Bearer {}", reader.token));

@@ -58,7 +58,11 @@ impl Gate {
         connection.prove();
         let (who, grant, ended) =
             (format!("{} (token {id})", token.holder), view.apps.widened(&token.grant()), self.revocations.watch(&id));
-        Ok(Access { who, from, token: Some(Arc::new(Held { id, token, grant: Arc::new(grant), ended })) })
+        Ok(Access {
+            who,
+            from,
+            token: Some(Arc::new(Held { id, token, grant: Arc::new(grant), ended, object: Default::default() })),
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The caller of a request, and what handlers add to its audit entry. Wiring.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +51,11 @@ impl Access {
         self.grant().is_none_or(|grant| grant.covers(kind, name))
     }
 
+    /// Names the object of the request, for the audit entry of a refusal.
+    pub(crate) fn asks_about(&self, object: &impl ToString) {
+        self.token.iter().for_each(|held| drop(held.object.set(object.to_string())));
+    }
+
     pub(crate) fn is_admin(&self) -> bool {
         self.grant().is_none_or(|grant| grant.right == Right::Admin)
     }
@@ -89,6 +94,8 @@ pub(crate) struct Held {
     pub(crate) grant: Arc<Grant>,
     /// Cancelled when the token expires or is revoked.
     pub(crate) ended: CancellationToken,
+    /// What the request is about, if its path does not say that.
+    pub(crate) object: OnceLock<String>,
 }
 
 /// Response extension that names the changed object if the path does not. `None` means that nothing changed.

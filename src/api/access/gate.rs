@@ -1,7 +1,6 @@
 //! The state of the authorization middleware. Wiring.
 
 use crate::access::failures::Failures;
-use crate::access::recording::{REFUSED, Refusals};
 use crate::access::revocations::Revocations;
 use crate::access::rule::Rules;
 use crate::server::idempotency::Repeats;
@@ -13,7 +12,6 @@ pub(crate) struct Gate {
     /// With all rights.
     pub(crate) state: ApiState,
     pub(crate) failures: Failures,
-    pub(crate) refusals: Refusals,
     pub(crate) repeats: Repeats,
     pub(crate) revocations: Revocations,
 }
@@ -21,23 +19,7 @@ pub(crate) struct Gate {
 impl Gate {
     pub(crate) fn new(rules: Rules, state: ApiState, ending: &Ending) -> Self {
         let revocations = Revocations::start(state.node.clone(), ending.0.clone());
-        Self {
-            rules,
-            state,
-            failures: Failures::default(),
-            refusals: Refusals::default(),
-            repeats: Repeats::default(),
-            revocations,
-        }
-    }
-
-    /// Records that the token of `state` was not allowed an operation.
-    pub(crate) async fn note_refusal(&self, state: &ApiState, operation: &str, subject: String, why: &str) {
-        let token = state.access.token.as_ref();
-        if let Some(detail) = token.and_then(|it| self.refusals.admit(&it.id, &subject, format!("{operation}: {why}")))
-        {
-            state.note(REFUSED, subject, detail).await;
-        }
+        Self { rules, state, failures: Failures::default(), repeats: Repeats::default(), revocations }
     }
 }
 

@@ -31,10 +31,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::connect_info::ConnectInfo;
 use axum::extract::{MatchedPath, Request};
+use axum::http::header::AUTHORIZATION;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
+use narun_core::refusal::RefusalCode;
 use narun_spec::unescaped;
 
 use crate::access::caller::{Detail, Subject};
@@ -78,11 +80,19 @@ pub(crate) async fn guard(
     };
     let access = match access {
         Ok(access) => access,
-        Err(refusal) => return refused(refusal),
+        Err(refusal) => {
+            if let Origin::Elsewhere(connection) = &caller.origin
+                && refusal.code == RefusalCode::NoToken
+                && request.headers().contains_key(AUTHORIZATION)
+            {
+                recording::note_invalid_token(&gate.state, connection.address, rule.name, &refusal.message).await;
+            }
+            return refused(refusal);
+        }
     };
     let state = gate.state.acting_for(access.clone());
     if let Err(refusal) = access.check(rule, &named) {
-        gate.note_refusal(&state, rule.name, named, &refusal.message).await;
+        recording::note_refusal(&state, rule.name, named, &refusal.message).await;
         return ApiError(refusal).into_response();
     }
     let (uri, body) = (request.uri().clone(), rule.notes_body.then(RecordedBody::default));
@@ -112,9 +122,7 @@ pub(crate) async fn guard(
     tracing::debug!(status = response.status().as_u16(), "responded");
     let is_done = response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(NotAllowed(why)) = response.extensions().get() {
-        // An object that is not in the path is in the message, between backquotes.
-        let subject = if named.is_empty() { why.split('`').nth(1).unwrap_or_default().to_owned() } else { named };
-        gate.note_refusal(&state, rule.name, subject, why).await;
+        recording::note_refusal(&state, rule.name, named, why).await;
     } else if rule.is_noted && is_done && !is_repeated {
         let named = if named.is_empty() { WHOLE_CLUSTER.to_owned() } else { named };
         let subject = response.extensions().get::<Subject>().map_or(Some(named), |subject| subject.0.clone());

@@ -1,6 +1,7 @@
 //! What the audit log says about a request whose handler says nothing, and about refused requests. Shell.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use narun_core::ids::SecretName;
 use narun_engine::input::NewSecret;
 use narun_secrets::redact::Values;
 
+use crate::access::caller::Access;
 use crate::state::ApiState;
 
 /// The action of the entry for a refused request.
@@ -67,11 +69,16 @@ fn origin(text: &str) -> String {
 }
 
 /// The words of a command without the values of secrets. If this node cannot read one of the program's own secrets,
-/// only the first word is left.
-pub(crate) async fn redacted(state: &ApiState, command: &[String], own: &BTreeSet<SecretName>) -> Vec<String> {
+/// only the first word is left. `with_others` also searches for the secrets of other programs.
+pub(crate) async fn redacted(
+    state: &ApiState,
+    command: &[String],
+    own: &BTreeSet<SecretName>,
+    with_others: bool,
+) -> Vec<String> {
     let node = state.node.with_all_rights();
     let view = node.view();
-    let others = view.secrets.iter().filter(|it| !own.contains(&it.name)).take(SECRETS_MAX);
+    let others = view.secrets.iter().filter(|it| with_others && !own.contains(&it.name)).take(SECRETS_MAX);
     let mut values = Vec::new();
     for secret in view.secrets.iter().filter(|it| own.contains(&it.name)).chain(others) {
         let current = node.seal_for(NewSecret::unchanged(secret.name.clone())).await.ok().and_then(|it| it.current);
@@ -89,13 +96,32 @@ pub(crate) async fn redacted(state: &ApiState, command: &[String], own: &BTreeSe
     }
 }
 
+/// Records that the caller's token was not allowed an operation. `named` is the object in the request's path.
+pub(crate) async fn note_refusal(state: &ApiState, operation: &str, named: String, why: &str) {
+    let Some(token) = &state.access.token else { return };
+    // Otherwise the message starts with the object, between backquotes.
+    let subject = Some(named).filter(|named| !named.is_empty()).or_else(|| token.object.get().cloned());
+    let subject = subject.unwrap_or_else(|| why.split('`').nth(1).unwrap_or_default().to_owned());
+    if let Some(detail) = state.feature::<Refusals>().admit(&token.id, &subject, format!("{operation}: {why}")) {
+        state.note(REFUSED, subject, detail).await;
+    }
+}
+
+/// Records a request with an invalid token, once a minute, because anyone can send one.
+pub(crate) async fn note_invalid_token(state: &ApiState, from: IpAddr, operation: &str, why: &str) {
+    if state.feature::<Refusals>().admit("", "", String::new()).is_some() {
+        let state = state.acting_for(Access { who: "unknown".to_owned(), from: Some(from), token: None });
+        state.note(REFUSED, "token".to_owned(), format!("{operation}: {why}")).await;
+    }
+}
+
 /// The recent refusals of each token.
 #[derive(Default)]
-pub(crate) struct Refusals(Mutex<BTreeMap<String, (Instant, BTreeSet<String>)>>);
+struct Refusals(Mutex<BTreeMap<String, (Instant, BTreeSet<String>)>>);
 
 impl Refusals {
     /// The detail of a refusal's entry. `None` for a repetition, and above the limit, of which one entry tells.
-    pub(crate) fn admit(&self, token: &str, subject: &str, detail: String) -> Option<String> {
+    fn admit(&self, token: &str, subject: &str, detail: String) -> Option<String> {
         let mut tokens = self.0.lock();
         tokens.retain(|_, (since, _)| since.elapsed() < WINDOW);
         let (_, seen) = tokens.entry(token.to_owned()).or_insert_with(|| (Instant::now(), BTreeSet::new()));

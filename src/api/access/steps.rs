@@ -26,7 +26,7 @@ impl Gate {
         }
         let grant = Arc::new(self.state.node.view().apps.widened(&token.grant()));
         // The step's connections close when it exits.
-        let held = Held { id, grant, token, ended: self.revocations.until_stop() };
+        let held = Held { object: Default::default(), id, grant, token, ended: self.revocations.until_stop() };
         Ok(Access { who, from: None, token: Some(Arc::new(held)) })
     }
 }

@@ -73,6 +73,7 @@ pub(crate) async fn submit(
 ) -> Result<Accepted, ApiError> {
     asked.request_id = asked.request_id.or(key_of(&headers)?);
     let spec = ServiceSpec::parse(&asked.spec).map_err(Refusal::invalid)?;
+    state.access.asks_about(&spec.name);
     check_texts(&asked)?;
     let images = with_container(&state, &spec, images_of(&asked.images)?).await?;
     let like = match &asked.retry_of {
@@ -114,7 +115,13 @@ pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted,
         check_resubmission(id, &spec_of(&existing.new.body)?, &spec)?;
     }
     let subject = Subject((id == own).then(|| format!("{} {id}", spec.name)));
-    let detail = Detail(command_of(&spec, &revision_of(&body)?.images));
+    let (mut command, secrets) = (command_of(&spec, &revision_of(&body)?.images), spec.secrets());
+    if !secrets.is_empty() {
+        let (words, secrets) = (command.splitn(2, ' ').map(str::to_owned), secrets.into_iter().cloned().collect());
+        command =
+            crate::access::recording::redacted(state, &words.collect::<Vec<_>>(), &secrets, false).await.join(" ");
+    }
+    let detail = Detail(command);
     Ok((Extension(subject), Extension(detail), Json(Submitted { job_id: id.to_string() })))
 }
 

@@ -36,6 +36,7 @@ use super::follow::{Followed, Heard};
 use super::screen::Drawn;
 use super::{job_of, may_use, subject_of};
 use crate::access::credentials::PROTOCOL;
+use crate::access::recording;
 use crate::jobs::lookup::{find, spec_of};
 use crate::server::error::{ApiError, Params};
 use crate::server::stream::{ALIVE_EVERY, Form, Piece, no_websocket};
@@ -214,7 +215,12 @@ pub(crate) async fn exec(
         let exec = async {
             let last = match begin(&state, &mut told).await {
                 Ok((answers, keys, drawn)) => carry((answers, keys, drawn), &mut out, &mut told).await,
-                Err(refusal) => Some(refused(refusal)),
+                Err(refusal) => {
+                    if refusal.code == RefusalCode::NotAllowed {
+                        recording::note_refusal(&state, "exec", String::new(), &refusal.message).await;
+                    }
+                    Some(refused(refusal))
+                }
             };
             // The client may have disconnected.
             if let Some(last) = last {
@@ -245,6 +251,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         return Err(Refusal::invalid("no command was given"));
     }
     let terminal = new.terminal.as_deref().map(str::parse).transpose().map_err(Refusal::invalid)?;
+    state.access.asks_about(&new.instance);
     let (node, instance, job) = place_of(state, &new).await?;
     let view = state.node.view();
     let version = view.nodes.iter().find(|it| it.key == node).and_then(|it| it.version.as_ref());
@@ -257,6 +264,10 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         None => Intent::Enter(instance.service.clone()),
     };
     state.authorize(intent).await?;
+    let name = user.as_ref().and_then(|user| user.split(':').next()).filter(|_| !state.access.is_admin());
+    if let Some(name) = name.filter(|name| state.access.grant().is_some_and(|grant| !grant.may_run_as(name))) {
+        return Err(Refusal::not_allowed(format!("this token does not allow running programs as `{name}`")));
+    }
     let subject = match &job {
         Some(_) => super::name_and_id(&find(state, &new.instance).await?),
         None => new.instance.clone(),
@@ -264,7 +275,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let of_service = view.service(instance.service.as_str()).map(|it| ServiceSpec::clone(&it.current.spec));
     let spec = job.as_ref().map(spec_of).transpose()?.or(of_service);
     let secrets = spec.iter().flat_map(|spec| spec.secrets()).cloned().collect();
-    let shown = crate::access::recording::redacted(state, &new.command, &secrets).await;
+    let shown = recording::redacted(state, &new.command, &secrets, true).await;
     let words = user.iter().flat_map(|user| ["--user", user, "--"]).chain(shown.iter().map(String::as_str));
     state.note("exec", subject, super::quoted(words)).await;
     // The parts of a grant are not encoded, and the other node checks only the name of a service.

@@ -150,6 +150,7 @@ pub(crate) async fn deploy(
         },
         files,
     };
+    state.access.asks_about(&service);
     let subject = Extension(Subject((!asked.dry_run).then(|| service.to_string())));
     let (stored, dry_run) = state.node.deploy(deploy).await?;
     let mut revised = revised(&state, &service, stored);

@@ -49,6 +49,7 @@ pub(crate) async fn deploy(
         notes.extend(workflow::Workflow::tolerated_mistakes(&asked.spec));
     }
     let text = asked.spec.clone();
+    state.access.asks_about(&name);
     state.authorize(Intent::DeployWorkflow(text.clone())).await?;
     let sent = asked.images.iter().map(crate::services::images::image_of).collect::<Result<Vec<_>, _>>()?;
     let images = crate::blobs::containers::of_workflow(&state, &parsed, &sent).await?;

@@ -162,6 +162,12 @@ fn made_text(made: &MadeToken) -> String {
     format!("{}\n", made.token)
 }
 
+/// The rarer limits, which follow the last column.
+pub(super) fn limits_text(hosts: &[String], max_memory_mb: Option<u64>) -> String {
+    let hosts = (!hosts.is_empty()).then(|| format!(" (hosts {})", hosts.join(",")));
+    hosts.into_iter().chain(max_memory_mb.map(|size| format!(" (memory {size} MiB)"))).collect()
+}
+
 fn list_text(tokens: &[access::Token]) -> String {
     let row = |token: &access::Token| {
         let expires = if token.valid { words::seconds(&token.expires) } else { "expired".to_owned() };
@@ -174,7 +180,7 @@ fn list_text(tokens: &[access::Token]) -> String {
             created,
             expires,
             token.scope.join(","),
-            token.allow.join(","),
+            token.allow.join(",") + &limits_text(&token.hosts, token.max_memory_mb),
         ]
     };
     table(["ID", "HOLDER", "ROLE", "RUN_AS", "CREATED", "EXPIRES", "SCOPE", "ALLOW"], tokens.iter().map(row))

@@ -15,7 +15,7 @@ use narun_client::wire::access::{Limited, TokenExchange, TokenRule, cluster_of};
 use narun_client::{query_text, web};
 use narun_core::ids::ClusterId;
 
-use super::token::{Permissions, whole_seconds};
+use super::token::{Permissions, limits_text, whole_seconds};
 use crate::connection::{Connection, TIMEOUT_DEFAULT, from_env};
 use crate::console::failure::Failure;
 use crate::console::output::Output;
@@ -152,6 +152,7 @@ fn list_text(rules: &[Limited<TokenRule>]) -> String {
         let TokenRule { name, issuer, audience, claims, role, run_as, scope, allow, .. } = rule.base.clone();
         let claims: Vec<String> = claims.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let [claims, run_as, scope, allow] = [claims, run_as, scope, allow].map(|list| list.join(","));
+        let allow = allow + &limits_text(&rule.hosts, rule.max_memory_mb);
         [name, issuer, audience.unwrap_or_default(), claims, role, run_as, scope, allow]
     };
     table(["NAME", "ISSUER", "AUDIENCE", "CLAIMS", "ROLE", "RUN_AS", "SCOPE", "ALLOW"], rules.iter().map(row))

@@ -148,7 +148,8 @@ impl Registry {
                         Failure::failed(format!("`{registry}` has several logins")).hint("select one with `--for`")
                     );
                 }
-                let existed = client.delete_secret(&secret, false).await?.existed;
+                let may_exist = exists || known.scope.covers(Named::Input, &secret);
+                let existed = may_exist && client.delete_secret(&secret, false).await?.existed;
                 output.answer(&json!({ "registry": registry, "existed": existed }), || match existed {
                     true => format!("removed the login for `{registry}`\n"),
                     false => format!("there is no login for `{registry}`\n"),

@@ -4,7 +4,7 @@
 //! also works on a host without images.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 
 use narun_core::network::LINK_PREFIX;
 use narun_core::network::subnet::Subnet;
@@ -25,7 +25,7 @@ const RUNS: &str = "runs";
 const CONNECT_PORTS: &str = "connect_ports";
 const ALLOWED: &str = "allowed";
 
-/// An entry of a map: a run's cgroup ID, and the further field of its key.
+/// A member of a set: a run's cgroup ID, and the further field of its key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Entry {
     Run(u64),
@@ -34,13 +34,13 @@ enum Entry {
 }
 
 impl Entry {
-    fn in_map(self) -> (&'static str, Vec<Vec<u8>>) {
-        let (map, cgroup, other) = match self {
+    fn in_set(self) -> (&'static str, Vec<Vec<u8>>) {
+        let (set, cgroup, other) = match self {
             Self::Run(cgroup) => (RUNS, cgroup, None),
             Self::ConnectPort(cgroup, port) => (CONNECT_PORTS, cgroup, Some(port.to_be_bytes().into())),
             Self::Allowed(cgroup, address) => (ALLOWED, cgroup, Some(address.octets().into())),
         };
-        (map, [cgroup.to_ne_bytes().into()].into_iter().chain(other).collect())
+        (set, [cgroup.to_ne_bytes().into()].into_iter().chain(other).collect())
     }
 }
 
@@ -96,11 +96,11 @@ impl Filter {
         } else if wanted == self.applied {
             return Ok(());
         }
-        for (map, key) in self.applied.difference(&wanted).map(|entry| entry.in_map()) {
-            batch.delete_entry(map, &key);
+        for (set, key) in self.applied.difference(&wanted).map(|entry| entry.in_set()) {
+            batch.delete_entry(set, &key);
         }
-        for (map, key) in wanted.difference(&self.applied).map(|entry| entry.in_map()) {
-            batch.add_entry(map, &key, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
+        for (set, key) in wanted.difference(&self.applied).map(|entry| entry.in_set()) {
+            batch.add_member(set, &key);
         }
         owner.commit(batch)?;
         (self.applied, self.guards_links) = (wanted, self.guards_links || needs_links);
@@ -115,9 +115,9 @@ fn new_batch() -> Batch {
 fn create_table() -> nix::Result<Netfilter> {
     let (mut owner, mut batch, cgroup) = (Netfilter::open()?, new_batch(), Field::Cgroup(0));
     batch.add_owned_table();
-    let maps: [Map<'_>; 3] =
+    let sets: [Map<'_>; 3] =
         [(RUNS, &[cgroup]), (CONNECT_PORTS, &[cgroup, Field::Port]), (ALLOWED, &[cgroup, Field::Destination])];
-    maps.into_iter().for_each(|map| batch.add_map(map));
+    sets.into_iter().for_each(|set| batch.add_set(set));
     let ordinary = Rule::default().within(Field::Destination, ORDINARY_LOOPBACK).accept();
     let to_loopback = || Rule::default().within(Field::Destination, LOOPBACK);
     let rules = [ordinary].into_iter().chain(rules(to_loopback, CONNECT_PORTS, Some(Field::Port)));
@@ -125,13 +125,13 @@ fn create_table() -> nix::Result<Netfilter> {
     owner.commit(batch).map(|()| owner)
 }
 
-/// Of the packets that `matching` selects, rejects those that the map `guarded` lists and [`ALLOWED`] does not.
+/// Of the packets that `matching` selects, rejects those that the set `guarded` lists and [`ALLOWED`] does not.
 fn rules(matching: impl Fn() -> Rule, guarded: &str, other: Option<Field>) -> impl Iterator<Item = Rule> {
     (1..=DEPTH_MAX).map(Field::Cgroup).flat_map(move |cgroup| {
         let key: Vec<Field> = [cgroup].into_iter().chain(other).collect();
         [
-            matching().listed((ALLOWED, &[cgroup, Field::Destination])).accept(),
-            matching().listed((guarded, &key)).reject(),
+            matching().member_of((ALLOWED, &[cgroup, Field::Destination])).accept(),
+            matching().member_of((guarded, &key)).reject(),
         ]
     })
 }

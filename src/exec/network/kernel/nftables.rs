@@ -98,6 +98,21 @@ impl Batch {
         });
     }
 
+    /// Adds a map without values.
+    pub(crate) fn add_set(&mut self, (name, fields): Map<'_>) {
+        let (key_type, key_len) = Field::concatenation(fields);
+        let id = i32::try_from(self.messages.len()).expect("a batch has few messages");
+        // nft_set_attributes
+        self.push(libc::NFT_MSG_NEWSET, libc::NLM_F_CREATE, |set| {
+            set.text(2, name).number(10, id).number(4, key_type).number(5, key_len)
+        });
+    }
+
+    pub(crate) fn add_member(&mut self, set: &str, key: &[Vec<u8>]) {
+        let entry = Attributes::default().nest(1, concatenated(key));
+        self.push_entry(libc::NFT_MSG_NEWSETELEM, libc::NLM_F_CREATE, set, entry);
+    }
+
     pub(crate) fn add_entry(&mut self, map: &str, key: &[Vec<u8>], to: SocketAddrV4) {
         let to = [to.ip().octets().to_vec(), to.port().to_be_bytes().to_vec()];
         // nft_set_elem_attributes

@@ -106,7 +106,7 @@ impl ClusterState {
         let routes = service.current.spec.traffic.routes.iter().filter(|route| self.traffic.serves(name, route));
         let hosts: std::collections::BTreeSet<&String> = routes.map(|route| &route.host).collect();
         consequences.extend(hosts.into_iter().map(|host| {
-            let text = format!("the routes of `{name}` on `{host}` end, and another service can claim them");
+            let text = format!("the routes of `{name}` on `{host}` end");
             Consequence::new(Fate::Stops, Kind::Service, name, text)
         }));
         consequences.extend(self.callers_of(name).filter(|caller| *caller != name).map(|caller| {

@@ -76,13 +76,16 @@ impl Secrets {
             return service.keys.refuse(EXTENSION, "expected a list of names in `secretEnv`");
         };
         for name in names {
-            let variable = service.part.get_mut("env").and_then(|env| env.get_mut(&name));
-            let stored = variable.ok_or_else(|| "there is no such variable".to_owned()).and_then(|variable| {
-                // An empty value is no secret, and a map refers to one already.
-                let Some(text) = variable.as_str().filter(|text| !text.is_empty()) else { return Ok(()) };
-                let secret = secret_name(&project.name, &format!("{}-{name}", service.key))?;
-                self.values.insert(secret.clone(), storable(SecretValue::new(text.into()))?);
-                *variable = json!({ "secret": secret.as_str() });
+            let env = service.part.entry("env").or_insert_with(|| json!({}));
+            let Some(env) = env.as_object_mut().filter(|env| !env.get(&name).is_some_and(Value::is_object)) else {
+                continue;
+            };
+            let stored = secret_name(&project.name, &format!("{}-{name}", service.key)).and_then(|secret| {
+                let given = env.insert(name.clone(), json!({ "secret": secret.as_str() }));
+                // A checkout without the value, as in CI, keeps the stored one.
+                let text = given.as_ref().and_then(Value::as_str).filter(|text| !text.is_empty());
+                let value = text.map(|text| storable(SecretValue::new(text.into()))).transpose()?;
+                self.values.extend(value.map(|value| (secret, value)));
                 Ok(())
             });
             if let Err(error) = stored {

@@ -124,9 +124,12 @@ impl Rule {
 
     /// Matches if the map has an entry for the packet.
     pub(crate) fn listed(self, (map, fields): Map<'_>) -> Self {
-        let load = |(rule, at): (Self, i32), field: &Field| (rule.load(*field, at), at + field.registers());
-        let (loaded, _) = fields.iter().fold((self, REGISTER), load);
-        loaded.push("lookup", new().text(1, map).number(2, REGISTER).number(3, REGISTER))
+        self.load_all(fields).push("lookup", new().text(1, map).number(2, REGISTER).number(3, REGISTER))
+    }
+
+    /// Matches if the set contains the packet's fields.
+    pub(crate) fn member_of(self, (set, fields): Map<'_>) -> Self {
+        self.load_all(fields).push("lookup", new().text(1, set).number(2, REGISTER))
     }
 
     // Actions.
@@ -162,6 +165,11 @@ impl Rule {
 
     fn push(self, name: &str, data: Attributes) -> Self {
         Self(self.0.nest(1, new().text(1, name).nest(2, data)))
+    }
+
+    fn load_all(self, fields: &[Field]) -> Self {
+        let load = |(rule, at): (Self, i32), field: &Field| (rule.load(*field, at), at + field.registers());
+        fields.iter().fold((self, REGISTER), load).0
     }
 
     fn load(self, field: Field, register: i32) -> Self {
