@@ -22,7 +22,8 @@ methods! {
     add_backup_target(new: &NewBackupTarget) -> BackupTargetAdded =
         ADD_BACKUP_TARGET.at([]).body(new).held(BUCKET_WITHIN_MS);
     schedule_backups(name: &str, change: &BackupSchedule) -> BackupTarget = SCHEDULE_BACKUPS.at([name]).body(change);
-    limit_backup_target(name: &str, limit: &BackupTargetLimit) -> BackupTarget = LIMIT_BACKUP_TARGET.at([name]).body(limit);
+    limit_backup_target(name: &str, limit: &BackupTargetLimit) -> BackupTarget =
+        LIMIT_BACKUP_TARGET.at([name]).body(limit);
     delete_backup_target(name: &str, force: bool) -> BackupTargetDeleted =
         DELETE_BACKUP_TARGET.at([name]).query(&BackupTargetDeletion { force });
     /// Starts a backup of the cluster.

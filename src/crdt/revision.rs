@@ -213,8 +213,8 @@ impl Revision {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// Drops the places, the team and the failure if the revision would be too large with them. Every node then computes the
-    /// places itself.
+    /// Drops the places, the team and the failure if the revision would be too large with them. Every node then
+    /// computes the places itself.
     #[must_use]
     pub fn within_limit(mut self) -> Self {
         if (Self { number: u32::MAX, ..self.clone() }).encode().len() > REVISION_LEN_MAX {

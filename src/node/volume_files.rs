@@ -62,8 +62,8 @@ pub(crate) fn check_filled(id: &VolumeId, folder: &Path) -> Result<(), Refusal> 
         return Ok(());
     }
     Err(Refusal::conflict(format!(
-        "the data of `{id}` is still inside an instance that narun 0.13.0 has started; `narun service restart {}` moves \
-         it into the volume",
+        "the data of `{id}` is still inside an instance that narun 0.13.0 has started; `narun service restart {}` \
+         moves it into the volume",
         id.instance.service
     )))
 }

@@ -69,8 +69,8 @@ pub(crate) struct Login {
     /// Connect without TLS, which exposes the password and the images to the network
     #[arg(long)]
     plain_http: bool,
-    /// Apps, services, jobs and workflows that may use the login, comma-separated; '' for all [default: unchanged; for a
-    /// new login, all, or the token's scope]
+    /// Apps, services, jobs and workflows that may use the login, comma-separated; '' for all [default: unchanged; for
+    /// a new login, all, or the token's scope]
     #[arg(long = "for", value_name = "NAMES", value_delimiter = ',')]
     users: Option<Vec<String>>,
 }

@@ -71,7 +71,7 @@ pub struct NewToken {
 }
 
 /// A token or a rule, with the limits that versions before 0.14 do not know.
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Limited{T}"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "{T}"))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Limited<T> {

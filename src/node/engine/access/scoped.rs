@@ -155,7 +155,8 @@ mod tests {
         ) {
             names.sort();
             let (names, grant) = (Arc::new(names), Grant { scope, ..Grant::of(Right::Read) });
-            prop_assert_eq!(covered(&names, &grant, Named::Other, String::as_str), only(&names, |name| grant.covers(Named::Other, name)));
+            let expected = only(&names, |name| grant.covers(Named::Other, name));
+            prop_assert_eq!(covered(&names, &grant, Named::Other, String::as_str), expected);
         }
     }
 

@@ -6,6 +6,7 @@ use narun_crdt::ticket::ticket_id;
 
 use super::tests::{By, World};
 use super::*;
+use crate::backups;
 use crate::input::Request;
 use crate::requests::Answer;
 use crate::settings::tests::change;
@@ -80,6 +81,21 @@ fn the_programs_of_a_scope_share_its_memory() {
     assert!(is_allowed(world.submit(SHOP, "shop-job", "user: app, memoryMB: 10")));
     world.ask(None, scale(9)).unwrap();
     assert!(is_allowed(world.deploy(SHOP, "shop-web", "user: app, memoryMB: 30, replicas: 8")), "it may shrink");
+}
+
+#[test]
+fn a_backup_target_takes_only_the_volumes_of_its_names() {
+    let mut world = teams(&Limits::default());
+    let backed_up = "user: app, volumes: [{name: data, path: data, backup: {to: [offsite]}}]";
+    backups::tests::put(&mut world.solo.node, "offsite", "key", false).unwrap();
+    assert!(is_allowed(world.deploy(SHOP, "shop-old", backed_up)));
+    let limit = backups::Request::Limit { name: "offsite".parse().unwrap(), users: vec!["bank-*".to_owned()] };
+    backups::tests::ask(&mut world.solo.node, limit).unwrap();
+    backups::tests::put(&mut world.solo.node, "offsite", "key", true).unwrap();
+    assert!(!is_allowed(world.deploy(SHOP, "shop-db", backed_up)));
+    assert!(
+        is_allowed(world.deploy(BANK, "bank-db", backed_up)) && is_allowed(world.deploy(SHOP, "shop-old", backed_up))
+    );
 }
 
 #[test]

@@ -9,15 +9,19 @@ use rand::RngExt;
 
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::refusal::RefusalCode;
+use narun_crdt::access::{Grant, Right};
 use narun_crdt::certificate::task::Location;
 use narun_crdt::certificate::task::{Outcome, TaskError};
 use narun_crdt::certificate::{Cause, KEY_AREA, Method};
+use narun_crdt::ticket::ticket_id;
+use narun_spec::ServiceSpec;
 
 use super::SettingsChange;
 use super::view::CertificateState;
 use crate::effect::Response;
-use crate::input::{NewSecret, Request, SealedSecret};
+use crate::input::{Deploy, NewSecret, NewToken, Request, SealedSecret};
 use crate::requests::Answer;
+use crate::tests::Node;
 use ca::error;
 use world::World;
 
@@ -118,6 +122,35 @@ fn certificates_of_a_minute_never_expire_while_nodes_fail() {
         }
         let issued = world.ca.orders.iter().filter(|order| order.outcome.is_some()).count();
         assert!((5..=8).contains(&issued), "seed {seed}: {issued} certificates in 210 s");
+    }
+}
+
+#[test]
+fn a_certificate_without_a_route_is_kept_only_for_the_scope_that_had_it() {
+    for (service, is_kept) in [("web", true), ("other", false)] {
+        let mut world = World::serving(&[true]);
+        world.deploy("").unwrap();
+        world.wait(SECOND);
+        let (node, secret) = (world.node(), [1; 32]);
+        let grant =
+            Grant { run_as: ["app".into()].into(), scope: [service.into()].into(), ..Grant::of(Right::Operate) };
+        let token = NewToken { holder: "ci".into(), grant, rule: None, ttl: DAY, secret };
+        node.request(Request::CreateToken(Box::new(token))).unwrap();
+        // The token may replace only a service that runs as its user.
+        node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();
+        world.wait(SECOND);
+        let node = world.node();
+        let routed = format!("ports: [{{name: http}}], routes: [{{host: {HOST}}}], command: /bin/true");
+        let spec = ServiceSpec::parse(&format!("{{name: {service}, tag: v2, user: app, {routed}}}")).unwrap();
+        let (images, files, first_lines, rules) = Default::default();
+        let (acks_timeout, dry_run, stopped) = (Duration::ZERO, false, false);
+        let deploy = Deploy { spec, images, acks: 1, acks_timeout, dry_run, first_lines, files, stopped, rules };
+        let has_certificate =
+            |node: &Node| node.engine.cluster.certificates.records.get(HOST).is_some_and(|it| it.issued.is_some());
+        assert!(has_certificate(node));
+        node.request(Request::ByToken { id: ticket_id(&secret), request: Box::new(Request::Deploy(Box::new(deploy))) })
+            .unwrap();
+        assert_eq!(has_certificate(node), is_kept);
     }
 }
 

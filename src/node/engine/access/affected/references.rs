@@ -16,13 +16,14 @@ use super::List;
 use crate::ClusterState;
 use crate::access::{Affected, Object};
 use crate::input::{NewFile, Request};
+use crate::services::Rev;
 
 impl ClusterState {
-    /// The last specifications of the deleted services that can be restored.
-    fn restorable_specs(&self) -> Vec<Arc<ServiceSpec>> {
+    /// The revisions of each deleted service that can be restored, oldest first.
+    fn all_restorable(&self) -> impl Iterator<Item = Vec<Rev>> {
         let deleted = self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
-        let last = |kind| if let DocKind::Service(name) = kind { self.restorable(&name).pop() } else { None };
-        deleted.filter_map(|(key, _)| last(key.kind())).map(|rev| rev.spec).collect()
+        let revisions = |kind| if let DocKind::Service(name) = kind { Some(self.restorable(&name)) } else { None };
+        deleted.filter_map(move |(key, _)| revisions(key.kind()))
     }
 
     /// The hosts without a route that a request claims, and that no service in a scope is known to have had.
@@ -36,7 +37,7 @@ impl ClusterState {
         let mut hosts: BTreeSet<&str> = hosts.filter(|it| self.traffic.host_services(it).next().is_none()).collect();
         if !hosts.is_empty() {
             let earlier = self.services.iter().flat_map(|service| &service.history).map(|rev| rev.spec.clone());
-            for spec in earlier.chain(self.restorable_specs()) {
+            for spec in earlier.chain(self.all_restorable().flatten().map(|rev| rev.spec)) {
                 if grant.covers(Named::Service, spec.name.as_str()) {
                     hosts.retain(|host| spec.traffic.routes.iter().all(|route| route.host != *host));
                 }
@@ -119,8 +120,10 @@ impl List<'_> {
         self.items.push(Affected::Within { owner: Object::new("service", owner), through: Some(what.clone()) });
     }
 
+    /// The last specifications of the deleted services.
     fn restorable(&mut self) -> Vec<Arc<ServiceSpec>> {
-        self.restorable.get_or_insert_with(|| self.cluster.restorable_specs()).clone()
+        let last = || self.cluster.all_restorable().filter_map(|mut all| Some(all.pop()?.spec)).collect();
+        self.restorable.get_or_insert_with(last).clone()
     }
 
     /// The other parts of an app that resolve its names, and so would send their requests for `name` to `part`.
