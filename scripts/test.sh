@@ -2,7 +2,7 @@
 # Builds and runs the tests. tests/tiers says which test belongs to which tier.
 #
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
-#   scripts/test.sh --all         all tests, after installing the third-party programs that they run
+#   scripts/test.sh --all         nearly all tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
 #   scripts/test.sh --long        all tests with larger simulations, new seeds, chaos, Docker, and virtual machines
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
@@ -41,7 +41,7 @@ quick() {
     list_tests <"$work/programs" >"$work/tests"
     grep '^quick ' "$work/tests" >"$work/selected"
     run_selected
-    summarize "; --all adds $(grep -vc '^quick ' "$work/tests") that are slower or need root or third-party programs"
+    summarize "; --all adds $(grep -c '^all ' "$work/tests") that are slower or need root or third-party programs"
 }
 
 # optimized TIERS: runs the tiers that match a pattern. Optimizing the unit tests would take longer than it saves.
@@ -57,7 +57,8 @@ optimized() {
 # hour of chaos with a new seed. The chaos test, the comparison with Docker and the virtual machines need root.
 long() {
     test_seconds_max=$((12 * 3600))
-    NARUN_BUCKET_FAULTS=all NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 optimized 'quick|all'
+    NARUN_BUCKET_FAULTS=all NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 \
+        optimized 'quick|all|long'
     summarize ''
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
