@@ -48,7 +48,7 @@ pub(in crate::search) struct Data {
 /// A volume that two hosts have created unknown to each other.
 struct Split {
     hosts: [usize; 2],
-    /// The volume of an image counts only once it has rows on both.
+    /// The volume of an image counts only once it has rows on both, and both can report that.
     counts: bool,
     is_reported: bool,
 }
@@ -155,7 +155,7 @@ impl Data {
             let has_rows = |host: &usize| {
                 world.hosts[*host].keeper.with_volumes(|it| it.present.get(id).is_some_and(|it| !it.rows.is_empty()))
             };
-            *counts |= hosts.iter().all(has_rows);
+            *counts |= hosts.iter().all(|host| world.runs(*host) && has_rows(host));
             *is_reported |= world.up().into_iter().any(|host| is_split_reported(world, host, id, *hosts));
         }
         for host in &world.hosts {
@@ -206,7 +206,10 @@ fn judge_empty(
     let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
     let was_left =
         store.copies.last().is_some_and(|(host, _)| history.departing.contains(host) || !world.is_member(*host));
+    // The data is still mounted, at another path.
+    let has_moved = run.plan.volumes.iter().any(|it| it.id == store.volume && it.id != *id);
     if was_asked
+        || has_moved
         || was_warned
         || (was_left && !(release.spec.failover.is_some() && world.runs(run.host) && has_snapshot()))
     {
