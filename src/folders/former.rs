@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ impl Reservation {
 
     pub fn of(volume: &Path) -> Option<Self> {
         let record = fs::read_to_string(record_of(volume)).ok()?;
-        let (name, path) = record.split_once('\n')?;
+        let (name, path) = record.split('\0').next()?.split_once('\n')?;
         Some(Self { layer: FormerLayer::of(&volume.parent()?.with_file_name(name))?, path: path.into() })
     }
 
@@ -113,6 +113,20 @@ impl Reservation {
 /// Whether a volume is reserved, and has data in the former layer.
 pub fn has_data_elsewhere(volume: &Path) -> bool {
     Reservation::of(volume).is_some_and(|it| it.has_data())
+}
+
+/// Records which directory is about to replace a reserved volume. Precedes the rename, and [`release`] follows it.
+pub fn record_copy(volume: &Path, copy: &Path) -> io::Result<()> {
+    let Ok(record) = fs::read_to_string(record_of(volume)) else { return Ok(()) };
+    let place = record.split('\0').next().unwrap_or_default();
+    write_durably(&record_of(volume), format!("{place}\0{}", copy.metadata()?.ino()).as_bytes())
+}
+
+/// Whether a reserved volume has data in the former layer that was not copied into it.
+pub fn lacks_its_data(volume: &Path) -> bool {
+    let record = fs::read_to_string(record_of(volume)).unwrap_or_default();
+    let copy = record.split_once('\0').and_then(|(_, inode)| inode.parse::<u64>().ok());
+    has_data_elsewhere(volume) && volume.metadata().is_ok_and(|it| Some(it.ino()) != copy)
 }
 
 /// Ends the reservation of a volume that was filled or removed.
@@ -168,6 +182,11 @@ mod tests {
         fs::create_dir_all(&renamed).unwrap();
         copy_reservation(&volume, &renamed).and_then(|()| release(&volume)).unwrap();
         assert!(has_data_elsewhere(&renamed) && is_needed(&renamed));
+        let copy = root.path().join("copy");
+        fs::create_dir(&copy).and_then(|()| record_copy(&renamed, &copy)).unwrap();
+        assert!(lacks_its_data(&renamed), "the copy has not replaced the volume yet");
+        fs::rename(copy, &renamed).unwrap();
+        assert!(!lacks_its_data(&renamed) && is_needed(&renamed));
         release(&renamed).unwrap();
         assert!(!is_needed(&renamed));
     }

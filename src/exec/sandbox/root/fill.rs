@@ -77,6 +77,7 @@ impl Filler<'_> {
                 let entries = match (&volume.upload, reservation.filter(Reservation::has_data)) {
                     (Some(file), _) => self.upload(file, copy).map(|_| 0)?,
                     (None, Some(Reservation { layer, path })) => {
+                        former::record_copy(folder, unfinished)?;
                         return self.overlay.with_layer(&layer.upper(), |root| self.copy(root, &path, copy));
                     }
                     (None, None) if volume.subpath.is_some() => 0,
@@ -88,6 +89,13 @@ impl Filler<'_> {
                 Ok(entries)
             })?;
             return former::release(folder).map(|()| None);
+        }
+        if former::lacks_its_data(folder) {
+            return Err(io::Error::other(format!(
+                "`{}` has files, but the volume's data is still in the layer of the previous run; move the files out \
+                 of that directory, and restart",
+                folder.display()
+            )));
         }
         former::release(folder)?;
         // The next step reports a volume that has vanished.
