@@ -54,6 +54,8 @@ mod runs;
 mod secrets;
 mod settle;
 mod volumes;
+#[cfg(feature = "testing")]
+pub mod witness;
 mod workflows;
 
 #[cfg(test)]

@@ -164,6 +164,23 @@ impl Out {
         self.now.push(Effect::Reply { id, response });
     }
 
+    /// Whether a request has been refused in this turn.
+    pub(crate) fn has_refused(&self, request: u64) -> bool {
+        let mut effects = self.now.iter().chain(&self.gated);
+        effects.any(|effect| matches!(effect, Effect::Reply { id, response: Err(_) } if *id == request))
+    }
+
+    /// The keys of the rows that are written and of the documents that wait for an edit, each in order.
+    #[cfg(feature = "testing")]
+    pub(crate) fn written_keys(&self) -> [Vec<String>; 2] {
+        let rows = self.changes.iter().map(|change| String::from_utf8_lossy(&change.key).into_owned());
+        let documents = self.mutations.iter().filter_map(|mutation| match mutation {
+            Mutation::Document(key, _) => Some(key.as_str().to_owned()),
+            _ => None,
+        });
+        [rows.collect(), documents.collect()]
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.now.is_empty() && self.changes.is_empty() && self.gated.is_empty()
     }

@@ -1,5 +1,7 @@
 //! Dispatches client requests. Pure: everything is validated before anything is changed.
 
+use std::collections::BTreeSet;
+
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::ADDRESSES_MAX;
@@ -72,16 +74,25 @@ impl Engine {
             },
             request => (request, None),
         };
-        if let Some(Deployer { grant, .. }) = &deployer {
-            request.distrust_images();
-            if grant.is_scoped() && self.why_unwritable().is_none() {
-                let hosts = self.cluster.hosts_changing_hands(&self.cluster.apps.view.widened(grant), &request);
-                hosts.into_iter().for_each(|host| self.cluster.certificates.forget(host, out));
-            }
-            self.cluster.requesting_team = Team::of(grant);
-        }
-        self.dispatch(id, request, deployer, survey, out);
+        let Some(deployer) = deployer else { return self.dispatch(id, request, None, survey, out) };
+        request.distrust_images();
+        let grant = &deployer.grant;
+        let hosts = match grant.is_scoped() {
+            true => self.cluster.hosts_changing_hands(&self.cluster.apps.view.widened(grant), &request),
+            false => BTreeSet::new(),
+        };
+        #[cfg(feature = "testing")]
+        let (scope, earlier) = (grant.scope.clone(), out.written_keys());
+        self.cluster.requesting_team = Team::of(grant);
+        self.dispatch(id, request, Some(deployer), survey, out);
         self.cluster.requesting_team = None;
+        if !out.has_refused(id) {
+            hosts.iter().for_each(|host| self.cluster.certificates.forget(host, out));
+        }
+        #[cfg(feature = "testing")]
+        for (keys, earlier) in out.written_keys().into_iter().zip(earlier).filter(|_| !scope.is_empty()) {
+            crate::witness::record(&scope, keys.into_iter().skip(earlier.len()));
+        }
     }
 
     fn dispatch(

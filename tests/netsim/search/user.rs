@@ -160,6 +160,7 @@ impl User {
             .map(|token| self.with_history(|it| access::judge(token, &request, self.host, &view, it)));
         let (request, wrappers) = self.wrapped(request);
         let result = self.node().request(request).await;
+        access::judge_writes().into_iter().for_each(|(check, result)| self.trace.verdict(check, result));
         if let Some(entry) = entry {
             self.journal.end(entry, Some(result.clone()));
         }

@@ -5,6 +5,7 @@ use narun_core::ids::ServiceName;
 use narun_crdt::notification::Format;
 use narun_engine::input::Request;
 use narun_engine::view::View;
+use narun_engine::witness;
 use narun_spec::ServiceSpec;
 
 use super::{Verdicts, verdict};
@@ -74,6 +75,16 @@ pub(in crate::search) fn judge(
     let claimed = specs.into_iter().filter(|spec| grant.is_scoped() && claims(spec).next().is_some());
     verdicts.extend(claimed.map(|spec| (Check::ClaimsHaveOwners, judge_claims(spec, host, view, history))));
     verdicts
+}
+
+/// The requests of a scoped token write nothing of the other team, whether they succeed or not.
+pub(in crate::search) fn judge_writes() -> Verdicts {
+    let judge = |witness::Write { scope, key }| {
+        let mut teams = key.split('/').filter_map(team_of);
+        let is_own = teams.all(|team| scope.iter().any(|pattern| team_of(pattern) == Some(team)));
+        verdict(Check::TokensStayWithinGrants, is_own, || format!("a token of {scope:?} writes {key:?}"))
+    };
+    witness::take().into_iter().map(judge).collect()
 }
 
 /// A token sees nothing of the other team.

@@ -27,7 +27,7 @@ impl ClusterState {
     }
 
     /// The hosts without a route that a request claims, and that no service in a scope is known to have had.
-    pub(crate) fn hosts_changing_hands<'a>(&self, grant: &Grant, request: &'a Request) -> BTreeSet<&'a str> {
+    pub(crate) fn hosts_changing_hands(&self, grant: &Grant, request: &Request) -> BTreeSet<String> {
         let specs: Vec<&ServiceSpec> = match request {
             Request::Deploy(deploy) if !deploy.dry_run => vec![&deploy.spec],
             Request::Up(up) if !up.dry_run => up.parts.iter().map(|part| &part.spec).collect(),
@@ -43,7 +43,7 @@ impl ClusterState {
                 }
             }
         }
-        hosts
+        hosts.into_iter().map(str::to_owned).collect()
     }
 }
 
