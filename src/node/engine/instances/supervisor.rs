@@ -615,6 +615,7 @@ impl Supervisor {
             && self.ready_at().is_some_and(|at| at <= now)
         {
             self.phase = Phase::Running { pid, since, ready: true };
+            self.error.take_if(|error| is_late(error) && !self.backoff.is_loop());
         }
         if self.is_startup_check && self.is_ready() {
             self.health = None;
@@ -874,8 +875,9 @@ impl Supervisor {
     pub fn launched(&mut self, now: Mono, pid: u32, at: Wall, enforced: Enforced) {
         self.started_at = Some(at);
         self.enforced = enforced;
-        // In a crash loop, the error stays visible while the program is up.
-        if !self.backoff.is_loop() {
+        // In a crash loop, the error stays visible while the program is up. So does that of a start that never became
+        // healthy, because the next one may take as long to fail.
+        if !self.backoff.is_loop() && !self.error.as_deref().is_some_and(is_late) {
             self.error = None;
         }
         match &mut self.phase {
@@ -1080,3 +1082,7 @@ fn extended(deadline: Mono, until: Option<Mono>) -> Mono {
 
 #[cfg(test)]
 mod tests;
+
+fn is_late(error: &str) -> bool {
+    matches!(Reason::parse(error), Reason::NotHealthy { .. })
+}

@@ -415,6 +415,27 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
 }
 
 #[test]
+fn a_start_that_never_became_healthy_is_reported_until_a_later_one_is_ready() {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let (mut one, mut now) = (running(1, &mut rng), Mono(0));
+    let mut run = |one: &mut Supervisor, seconds: u64, wrong: Option<&str>| {
+        for _ in 0..seconds * 10 {
+            now = now + Duration::from_millis(100);
+            match one.settle(at(now), Some(&checked(1)), &mut rng) {
+                Some(Act::Probe(name)) => _ = one.probed(now, name, wrong.map(str::to_owned)),
+                Some(Act::Signal(..)) => one.exited(now, exit(0)),
+                Some(Act::Launch(_)) => one.launched(now, 101, Wall(0), Enforced::default()),
+                _ => {}
+            }
+        }
+        let report = one.report(0);
+        (report.state(), report.restarts, report.ready, report.error.is_some())
+    };
+    assert_eq!(run(&mut one, 35, Some("refused")), (State::Running, 1, false, true));
+    assert_eq!(run(&mut one, 3, None), (State::Running, 1, true, false));
+}
+
+#[test]
 fn a_patient_check_stops_only_a_program_that_has_passed_it() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let (mut one, mut now) = (running(1, &mut rng), Mono(0));
