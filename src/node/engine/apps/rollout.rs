@@ -169,7 +169,7 @@ impl ClusterState {
                 true => RolloutState::Ready(changed.len()),
                 false => self
                     .foreign_part(app)
-                    .or_else(|| self.awaited_in_vain(app))
+                    .or_else(|| self.awaited_in_vain(app, &changed))
                     .map_or(RolloutState::RollingOut, RolloutState::Failed),
             };
         };
@@ -186,8 +186,9 @@ impl ClusterState {
         Some(Failure { service: service.clone(), revision: *revision, reason })
     }
 
-    /// A part that a user has deleted or stopped while others wait. No rollback follows, because that would undo it.
-    fn awaited_in_vain(&self, app: &App) -> Option<Failure> {
+    /// A part that a user has deleted or stopped while others wait, or has deleted before it was ready. No rollback
+    /// follows, because that would undo it.
+    fn awaited_in_vain(&self, app: &App, changed: &[&Part]) -> Option<Failure> {
         let parts = &app.current.revision.parts;
         let is_wanted = |name: &&ServiceName| self.services.get(name).is_some_and(|it| !it.current.revision.stopped);
         let is_absent = |Part { service, stamp, .. }: &&Part| {
@@ -202,8 +203,13 @@ impl ClusterState {
                     if service == part.service.as_str())
             })
         };
-        let Part { service, revision, .. } = parts.iter().filter(is_absent).find(is_awaited)?;
-        let reason = format!("`{service}` was deleted or stopped, and other parts wait for it");
+        let is_deleted = |part: &&Part| changed.contains(part) && self.services.get(&part.service).is_none();
+        let part = parts.iter().filter(is_absent).find(|part| is_awaited(part) || is_deleted(part))?;
+        let Part { service, revision, .. } = part;
+        let reason = match is_awaited(&part) {
+            true => format!("`{service}` was deleted or stopped, and other parts wait for it"),
+            false => format!("`{service}` was deleted during the rollout"),
+        };
         Some(Failure { service: service.clone(), revision: *revision, reason })
     }
 

@@ -273,6 +273,16 @@ fn a_part_that_is_removed_before_its_migration_has_ended_does_not_start() {
 }
 
 #[test]
+fn a_rollout_fails_when_one_of_its_parts_is_deleted() {
+    let mut shop = served("");
+    shop.is_deaf = true;
+    shop.deploy("v2", &routed("web", "a.test", ""), None);
+    shop.cluster.node.request(Request::Delete { service: name("shop-web"), keep_data: false }).unwrap();
+    shop.run();
+    assert_eq!(shop.outcomes(), ["healthy", "failed"]);
+}
+
+#[test]
 fn a_part_keeps_its_former_host_until_the_revision_is_healthy() {
     let mut shop = served("");
     shop.is_deaf = true;
@@ -299,6 +309,25 @@ fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has
     assert_eq!(BTreeSet::from_iter(running), ["old-v1", "queue-slow", "web-v1"].into());
     let view = shop.cluster.node.engine.view();
     assert!(view.apps.all.values().all(|app| app.current.revision.notes.concat().contains("`shop-web`")));
+}
+
+#[test]
+fn a_failure_leaves_a_removed_part_at_the_incomplete_revision_that_it_ran() {
+    let file = |more: &str| {
+        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";
+        format!("preDeploy: [migrate, migrate-VERSION], services: {{{web}, {more}}}")
+    };
+    let old = file("old: {args: [old-VERSION], source: old}").replace("dependsOn: [queue]", "dependsOn: [queue, old]");
+    let mut shop = Shop::new();
+    shop.deploy("v1", &old, None);
+    shop.up("slow", &old, None);
+    assert!(shop.run_for(10).contains(&"old-slow".to_owned()));
+    shop.up("slow", &file(""), None);
+    shop.run_for(2);
+    shop.up("bad", &file(""), None);
+    shop.run();
+    let running: Vec<&str> = shop.running.values().map(String::as_str).filter(|it| *it != "migrate-slow").collect();
+    assert_eq!(BTreeSet::from_iter(running), ["old-slow", "queue-slow", "web-v1"].into());
 }
 
 #[test]

@@ -73,7 +73,12 @@ impl ClusterState {
         };
         let is_later =
             |part: &Part| ran(part).is_some_and(|ran| in_healthy(part).is_none_or(|it| it.stamp != ran.stamp));
-        let Some(last) = incomplete.first().filter(|last| last.revision.parts.iter().any(is_later)) else {
+        let retiring = |of: &AppRev| -> Vec<&Part> {
+            let entry = |service| incomplete.iter().copied().chain(healthy).find_map(|rev| rev.revision.part(service));
+            of.revision.retiring.iter().filter_map(entry).collect()
+        };
+        let has_later = |last: &&&AppRev| last.revision.parts.iter().chain(retiring(last)).any(is_later);
+        let Some(last) = incomplete.first().filter(has_later) else {
             return healthy.cloned();
         };
         let current = |part: &Part| app.current.revision.part(&part.service);
@@ -94,8 +99,9 @@ impl ClusterState {
         if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
             let has_data = |part: &Part| self.revision_for(part).is_some_and(|rev| rev.spec.has_volumes());
             revision.parts.retain(|part| ran(part).is_some() || in_healthy(part).is_some() || has_data(part));
-            let retiring = std::mem::take(&mut revision.retiring);
-            revision.parts.extend(retiring.iter().filter_map(|service| healthy?.revision.part(service).cloned()));
+            revision.retiring.clear();
+            let served = retiring(last).into_iter().filter(|part| ran(part).or_else(|| in_healthy(part)).is_some());
+            revision.parts.extend(served.map(running));
             let names: Vec<_> = revision.parts.iter().map(|part| part.name.clone()).collect();
             revision.parts.iter_mut().for_each(|part| part.depends_on.retain(|name| names.contains(name)));
         }
