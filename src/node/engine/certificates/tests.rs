@@ -149,7 +149,8 @@ fn a_certificate_without_a_route_is_kept_only_for_the_scope_that_had_it() {
             |node: &Node| node.engine.cluster.certificates.records.get(HOST).is_some_and(|it| it.issued.is_some());
         let by_token =
             |it| Request::ByToken { id: ticket_id(&secret), request: Box::new(Request::Deploy(Box::new(it))) };
-        let missing = format!("{{name: {service}, user: app, env: {{A: {{secret: {service}.key}}}}, {routed}}}");
+        let missing =
+            format!("{{name: {service}, tag: v2, user: app, env: {{A: {{secret: {service}.key}}}}, {routed}}}");
         let refused = node.request(by_token(Deploy { spec: ServiceSpec::parse(&missing).unwrap(), ..deploy.clone() }));
         assert_ne!(refused.unwrap_err().code, narun_core::refusal::RefusalCode::NotAllowed);
         assert!(has_certificate(node));

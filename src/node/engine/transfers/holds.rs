@@ -73,7 +73,14 @@ impl ClusterState {
     }
 
     pub(crate) fn has_open_transfer(&self, instance: &InstanceId) -> bool {
-        self.transfers.open(instance).is_some_and(|open| self.nodes.is_member(&open.to))
+        self.open_transfer(instance).is_some()
+    }
+
+    /// A transfer for an earlier service of the same name does not count: nothing would end it.
+    fn open_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
+        let service = self.services.get(&instance.service);
+        let is_current = |open: &Transfer| service.is_none_or(|it| it.current.revision.origin == open.origin);
+        self.transfers.open(instance).filter(|open| self.nodes.is_member(&open.to) && is_current(open))
     }
 
     /// Whether a volume that was set aside may have writes that its successor lacks.
@@ -132,7 +139,7 @@ impl ClusterState {
     /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.
     pub(crate) fn is_transferring(&self, instance: &InstanceId) -> bool {
         let mut here = self.reports.volumes_on(&self.me).iter().filter(|held| held.id.instance == *instance);
-        self.transfers.open(instance).is_some_and(|open| open.stage.holds_instance() && self.nodes.is_member(&open.to))
+        self.open_transfer(instance).is_some_and(|open| open.stage.holds_instance())
             || here.any(|held| self.replaced(&self.me, held).is_some())
     }
 
