@@ -135,8 +135,15 @@ impl Rollouts {
                     // A part that had never run well returns to its earlier revision, with the parts that had.
                     let undone = service.history.iter().find(|it| it.number + 1 == revision.number);
                     let is_undone = |mark: &String| undone.is_some_and(|it| mark_in(&it.spec.args) == *mark);
+                    let has_lost = |mark: &String| {
+                        let mut all = view.apps.all.values().flat_map(|app| &app.history);
+                        all.any(|it| it.revision.tag == *mark && it.outcome == AppOutcome::Superseded)
+                    };
                     let has_never_run = view.apps.owners.contains_key(&service.name)
-                        && self.lasting.iter().all(|(name, mark)| *name != service.name || is_undone(mark));
+                        && self
+                            .lasting
+                            .iter()
+                            .all(|(name, mark)| *name != service.name || is_undone(mark) || has_lost(mark));
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
             }
@@ -206,7 +213,21 @@ fn check_return(world: &World, history: &History, run: &Run) -> Option<()> {
             .map(|(_, value)| value.clone())
             .collect::<Vec<_>>()
     };
+    let number = |mark: &str| mark.trim_start_matches('m').parse::<u64>().ok();
+    let undone = &app.history.iter().find(|it| it.id == *failed)?.revision;
+    let is_kept = undone.part(service).is_some_and(|it| it.stamp == part.stamp);
+    let spec = &view.service(service.as_str())?.current.spec;
+    let has_failed = rollback.undoes.as_ref().is_some_and(|failure| failure.service == *service);
     let result = match () {
+        // A new image that has started on its volumes is not downgraded.
+        () if is_kept && !has_failed && spec.container.image.is_some() && spec.uses_volumes() => return None,
+        // Later code has run too, on a host that has lost power since.
+        () if !is_kept
+            && number(&run.mark()) > number(mark)
+            && history.had_fault(|fault| matches!(fault, Fault::PowerCut(_))) =>
+        {
+            return None;
+        }
         () if run.mark() != *mark => {
             let is_incomplete = |it: &narun_engine::apps::view::AppRevisionView| {
                 it.revision.tag == *mark && it.outcome != AppOutcome::Healthy
