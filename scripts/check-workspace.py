@@ -104,6 +104,7 @@ FEATURE_USES = {
 EXCLUDED = {
     "narun-engine": ("iroh", "libp2p", "openraft", "redb", "tokio"),
     "narun-client": ("automerge",),
+    "narun --no-default-features": ("iroh", "landlock", "libp2p", "narun-daemon", "narun-exec", "openraft", "redb"),
 }
 
 Table = dict[str, Any]
@@ -120,7 +121,8 @@ class Crate:
 
     @property
     def dependencies(self) -> set[str]:
-        return {*self.manifest.get("dependencies", {}), *self.manifest.get("dev-dependencies", {})}
+        tables = [self.manifest, *self.manifest.get("target", {}).values()]
+        return {name for it in tables for kind in ("dependencies", "dev-dependencies") for name in it.get(kind, {})}
 
     @property
     def code(self) -> str:
@@ -151,7 +153,7 @@ def upward_dependencies(crates: list[Crate]) -> Iterator[str]:
 
 def excluded_dependencies(crates: list[Crate]) -> Iterator[str]:
     for name, excluded in EXCLUDED.items():
-        command = ["cargo", "tree", "--locked", "--package", name, "--prefix", "none"]
+        command = ["cargo", "tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", *name.split()]
         tree = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
         for package in sorted({line.split()[0] for line in tree.splitlines() if line.startswith(excluded)}):
             yield f"{name} depends on {package}; `cargo tree -p {name} -i {package}` shows how"
@@ -186,8 +188,9 @@ def unused_features(declared: Table, crates: list[Crate]) -> Iterator[str]:
             if not re.search(use, code):
                 yield f"no code uses the feature {name}/{feature} (looked for `{use}`)"
     for crate in crates:
-        for feature in crate.manifest.get("features", {}):
-            if f'feature = "{feature}"' not in crate.code:
+        for feature, enabled in crate.manifest.get("features", {}).items():
+            is_forwarded = feature == "default" or enabled == [f"narun-cli/{feature}"]
+            if not is_forwarded and f'feature = "{feature}"' not in crate.code:
                 yield f"{crate.name} does not use its feature {feature}"
 
 

@@ -7,4 +7,5 @@ cd "$(dirname "$0")/.."
 
 packages=${CARGO_TARGET_DIR:-target}/package
 # An emulated machine starts processes fifty times slower.
-exec scripts/vm.sh run -s -m 3072 -t 1500 -p "$packages" -p tests/set-version.sh -- tests/packages.sh "$(readlink -f "$packages")"
+scripts/vm.sh run -s -m 3072 -t 1500 -p "$packages" -p tests/set-version.sh -- tests/packages.sh "$(readlink -f "$packages")"
+scripts/vm.sh run -s -m 3072 -t 1500 -p "$packages" -- tests/setup/systemd.sh "$(readlink -f "$packages")"

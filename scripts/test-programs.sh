@@ -31,7 +31,10 @@ programs=(
     "setpriv util-linux"
     "skopeo skopeo"
     "sqlite3 sqlite3"
+    "ssh openssh-client"
+    "sshd openssh-server"
     "strings binutils"
+    "sudo sudo"
     "systemd-notify systemd"
     "tmux tmux"
     "top procps"
@@ -96,6 +99,7 @@ install_packages() {
         for package in "$@"; do
             case $package in
             redis-server | caddy | prometheus | haproxy | unbound | docker-registry | postgresql) systemctl disable --now "$package" >&2 ;;
+            openssh-server) systemctl disable --now ssh >&2 ;;
             nginx-light) systemctl disable --now nginx >&2 ;;
             esac
         done

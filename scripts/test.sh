@@ -4,7 +4,7 @@
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
 #   scripts/test.sh --all         nearly all tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
-#   scripts/test.sh --long        all tests with larger simulations, new seeds, chaos, Docker, and virtual machines
+#   scripts/test.sh --long        all tests with larger simulations, new seeds, chaos, the client, Docker, and VMs
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
 #   scripts/test.sh -O ARG...     the same in the optimized build of --all, for many seeds
 #
@@ -63,6 +63,7 @@ long() {
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
+    scripts/client-tests.sh
     install_docker
     tests/compose/run
     scripts/check-tutorials.sh "${CARGO_TARGET_DIR:-target}/debug/narun" --bad-releases

@@ -70,14 +70,14 @@ setup() {
     fetch_debian
 }
 
-# A Debian of this host's release with little more than systemd and dpkg, as an initramfs.
+# A Debian of this host's release with little more than systemd, dpkg, sshd and sudo, as an initramfs.
 fetch_debian() {
-    local root=$HOME_DIR/debian release
+    local root=$HOME_DIR/systemd release
     [[ -s $root.cpio ]] && return
     apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null
     release=$(. /etc/os-release && echo "$VERSION_CODENAME")
     rm -rf "$root"
-    mmdebstrap --quiet --mode=root --variant=essential --include=systemd-sysv \
+    mmdebstrap --quiet --mode=root --variant=essential --include=systemd-sysv,openssh-server,sudo \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' "$release" "$root" >/dev/null
     (cd "$root" && find . -print0 | cpio --null -o -H newc --quiet) >"$root.new"
     mv "$root.new" "$root.cpio"
@@ -195,7 +195,7 @@ run() {
     work=$(mktemp -d -t narun-vm.XXXXXX)
     trap 'rm -rf "$work"' EXIT
     if [[ -n $systemd ]]; then
-        [[ $kernel == 6.12 && -s $HOME_DIR/debian.cpio ]] || fail "needs kernel 6.12 and \`scripts/vm.sh setup systemd\`"
+        [[ $kernel == 6.12 && -s $HOME_DIR/systemd.cpio ]] || fail "needs kernel 6.12 and \`scripts/vm.sh setup systemd\`"
         beside_debian "$@"
         boot "$kernel" "$memory" "$limit" /usr/lib/systemd/systemd
     fi
@@ -276,7 +276,7 @@ TimeoutStartSec=infinity
 UNIT
     ln -s ../program.service "$units/multi-user.target.wants/"
     # The kernel unpacks one archive after the other.
-    cat "$HOME_DIR/debian.cpio" - < <(archive) >"$work/initramfs"
+    cat "$HOME_DIR/systemd.cpio" - < <(archive) >"$work/initramfs"
 }
 
 # Puts a file or folder where it is here; programs with their libraries.

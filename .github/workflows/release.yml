@@ -42,9 +42,31 @@ jobs:
           path: target/package/narun*
           if-no-files-found: error
 
+  # The client without the node. It is built on macOS, and runs there once.
+  macos:
+    runs-on: macos-14
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the clients
+        run: |
+          rustup update --no-self-update stable
+          for pair in aarch64:arm64 x86_64:amd64; do
+            rustup target add "${pair%:*}-apple-darwin"
+            cargo build --locked --profile dist --target "${pair%:*}-apple-darwin"
+            cp "target/${pair%:*}-apple-darwin/dist/narun" "narun-${GITHUB_REF_NAME#v}-macos-${pair#*:}"
+          done
+          test "$(./narun-*-macos-arm64 --version)" = "narun ${GITHUB_REF_NAME#v}"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: client-macos
+          path: narun-*-macos-*
+          if-no-files-found: error
+
   # This job runs none of the code that was built, so no dependency can read the key.
   publish:
-    needs: build
+    needs: [build, macos]
     runs-on: ubuntu-24.04
     environment: release
     permissions:

@@ -5,15 +5,10 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::swarm::Portion;
+pub use crate::swarm::frame;
 
 /// Maximum frame length. An offer takes at most 1 KiB, a portion 5 KiB.
 const FRAME_LEN_MAX: usize = 16 << 10;
-
-/// Encodes a message as a frame.
-pub fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
-    let body = minicbor::to_vec(message).expect("encoding into memory cannot fail");
-    [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
-}
 
 /// Reads the next message. Returns `None` if the stream ends before the message starts.
 pub async fn read<T: for<'b> minicbor::Decode<'b, ()>>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<T>> {

@@ -15,7 +15,6 @@ pub mod shell;
 pub mod store;
 
 pub mod frames;
-pub mod pipe;
 
 mod container;
 mod disk;

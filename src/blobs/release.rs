@@ -17,8 +17,8 @@ use narun_folders::release::{self, INDEX_LEN_MAX, Index, MAGIC};
 use narun_sys::blocking;
 
 use crate::limits::BLOB_LEN_MAX;
-use crate::pipe::written_by;
 use crate::store::{BlobError, BlobStore, file};
+use narun_sys::pipe::written_by;
 
 /// The directory in `bin` with the files that releases share.
 pub(crate) const POOL: &str = ".files";

@@ -13,20 +13,26 @@ mod backups;
 mod blobs;
 mod certificates;
 pub(crate) mod cluster;
+#[cfg(node)]
 mod compat;
 mod connection;
 pub(crate) mod console;
+mod contexts;
 mod convert;
 mod cron;
 mod deploy;
+#[cfg(node)]
 mod dev;
 mod files;
+mod init;
 mod jobs;
 pub(crate) mod local;
 pub(crate) mod monitoring;
 mod secrets;
 mod services;
+mod setup;
 mod snapshots;
+mod ssh;
 mod states;
 pub(crate) mod syntax;
 mod traffic;
@@ -39,16 +45,14 @@ mod tests;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{FromArgMatches, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
-
-use narun_core::traffic::PROXY_COMMAND;
-use narun_spec::workflow::STEP_COMMAND;
-use narun_workflow::run_step;
 
 use access::{audit, token, ui};
 use backups::{export, import};
-use cluster::{keeper, ledger, node, remove, start, stop, ticket};
+#[cfg(node)]
+use cluster::{keeper, ledger, start};
+use cluster::{node, remove, stop, ticket};
 use connection::Connection;
 use console::failure::Failure;
 use console::output::Output;
@@ -56,7 +60,7 @@ use deploy::spec;
 use jobs::queue;
 use monitoring::{events, status, why};
 use services::{exec, logs};
-use syntax::{complete, completion, dashes, man, mistyped};
+use syntax::{complete, completion, dashes, help, man, mistyped};
 
 const ABOUT: &str = "Run services and scheduled jobs on your own machines, without a broker or a control plane";
 
@@ -74,13 +78,7 @@ Environment:
   NARUN_LOG       the log level of `start` and `join`: error, warn, info (default), debug, trace
   NO_COLOR        disables coloured output
 
-Examples:
-  narun start                                      start a single-node cluster on this host
-  narun join narun1abc...                          join the cluster from another host
-  narun deploy --name web --tag v1 ./web           run a program
-  narun up                                         deploy the app in this folder
-  narun service list                               list services and where they run
-  narun logs web -f                                follow a service's output from all nodes";
+Most groups of commands accept `ls`, `rm` and `show`. `narun COMMAND --help` has examples.";
 
 /// The whole command line.
 #[derive(Parser, Debug)]
@@ -95,11 +93,19 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    Setup(setup::Setup),
+    Init(init::Init),
+    /// Name your clusters, and choose the current one
+    #[command(subcommand, alias = "contexts")]
+    Context(contexts::Command),
+    #[cfg(node)]
     Start(start::Start),
+    #[cfg(node)]
     Join(start::Join),
     Stop(stop::Stop),
     Leave(remove::Leave),
     Upgrade(cluster::upgrade::Upgrade),
+    #[cfg(node)]
     Dev(dev::Dev),
     Backup(backups::Backup),
     Restore(backups::Restore),
@@ -156,6 +162,7 @@ enum Command {
     Workflow(Box<workflows::Workflow>),
     /// Recover the ledger, the consensus log of cron runs and jobs
     #[command(subcommand)]
+    #[cfg(node)]
     Ledger(ledger::Ledger),
     #[command(name = "list-images")]
     ListImages(blobs::List),
@@ -186,6 +193,7 @@ enum Command {
     #[command(subcommand)]
     Spec(spec::Spec),
     Convert(convert::Convert),
+    #[cfg(node)]
     Compat(compat::Compat),
     Completion(completion::Completion),
     Man(man::Man),
@@ -194,23 +202,27 @@ enum Command {
     Complete(complete::Complete),
     /// Run a node's keeper
     #[command(hide = true)]
+    #[cfg(node)]
     Keeper(keeper::Keeper),
+    #[cfg(node)]
+    #[command(hide = true)]
+    Relay(ssh::serve::Serve),
+    #[cfg(node)]
+    #[command(hide = true)]
+    Probe(setup::probe::Probe),
 }
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let words: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    // This runs for every workflow step, so skip clap to start faster. Only `run_step` parses the remaining arguments.
-    if words.get(1).is_some_and(|word| word == STEP_COMMAND) {
-        return ExitCode::from(run_step(&words[2..]));
+    #[cfg(node)]
+    if let Some(code) = run_helper(&words) {
+        return code;
     }
-    if let [_, command, key, socket] = &words[..]
-        && command == PROXY_COMMAND
-    {
-        return narun_proxy::main(&key.to_string_lossy(), socket.as_ref());
-    }
+    #[cfg(node)]
+    let words = compat::by_program_name(words);
     let mut output = Output::standard();
-    let done = match parse(compat::by_program_name(words)) {
+    let done = match parse(words) {
         Ok(cli) => {
             output.json = cli.connection.wants_json();
             cli.run(&mut output)
@@ -221,27 +233,42 @@ pub fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
+            #[cfg(node)]
             narun_workflow::tell_cause(&failure.message());
             failure.report()
         }
     }
 }
 
+/// Runs a workflow step or the proxy, if that is the command. They skip clap to start faster.
+#[cfg(node)]
+fn run_helper(words: &[std::ffi::OsString]) -> Option<ExitCode> {
+    match words {
+        [_, command, rest @ ..] if command == narun_spec::workflow::STEP_COMMAND => {
+            Some(ExitCode::from(narun_workflow::run_step(rest)))
+        }
+        [_, command, key, socket] if command == narun_core::traffic::PROXY_COMMAND => {
+            Some(narun_proxy::main(&key.to_string_lossy(), socket.as_ref()))
+        }
+        _ => None,
+    }
+}
+
 /// Parses a command line. Help and version output are returned as failures with exit code 0.
 fn parse(words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>) -> Result<Cli, Failure> {
     let mut words: Vec<std::ffi::OsString> = words.into_iter().map(Into::into).collect();
-    let mut matches = Cli::command().try_get_matches_from(&words);
+    let mut matches = help::command().try_get_matches_from(&words);
     if matches.as_ref().is_err_and(clap::Error::use_stderr) {
-        let mut command = Cli::command();
+        let mut command = help::command();
         command.build();
         if let Some(doubled) = dashes::doubled(&command, &words) {
-            matches = Cli::command().try_get_matches_from(&doubled);
+            matches = help::command().try_get_matches_from(&doubled);
             words = doubled;
         }
     }
     let (mut cli, matches) = matches
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)))
-        .map_err(|error| mistyped::explained(&Cli::command(), error, &words))?;
+        .map_err(|error| mistyped::explained(&help::command(), error, &words))?;
     cli.connection.note_sources(&matches);
     cli.connection.ignore_broker();
     Ok(cli)
@@ -252,13 +279,18 @@ impl Cli {
         // These commands do not use the client's async runtime. The keeper must be single-threaded, and a node creates
         // its own runtime.
         match self.command {
+            #[cfg(node)]
             Command::Keeper(keeper) => return keeper.run(&self.connection),
-            Command::Start(start) => return start.run(&self.connection),
-            Command::Join(join) => return join.run(&self.connection),
+            #[cfg(node)]
+            Command::Start(start) => return start.run(&self.connection.for_own_node("start")?),
+            #[cfg(node)]
+            Command::Join(join) => return join.run(&self.connection.for_own_node("join")?),
             Command::Completion(completion) => return completion.run(output),
+            Command::Init(init) => return init.run(&self.connection, output),
             Command::Man(man) => return man.run(output),
             Command::Spec(spec) => return spec.run(output),
             Command::Convert(convert) => return convert.run(output),
+            #[cfg(node)]
             Command::Ledger(ledger) => return ledger.run(&self.connection, output),
             Command::Restore(restore) if restore.is_local() => return restore.run_local(&self.connection, output),
             Command::Workflow(workflow) if workflow.is_local() => return workflow.run_local(output),
@@ -273,7 +305,12 @@ impl Cli {
 
     /// Runs a command that talks to a node.
     async fn ask(self, output: &mut Output) -> Result<(), Failure> {
-        Self::future(self.command, &self.connection, output).await
+        let connection = match self.command {
+            Command::Stop(_) => self.connection.for_own_node("stop")?,
+            Command::Leave(_) => self.connection.for_own_node("leave")?,
+            _ => self.connection,
+        };
+        Self::future(self.command, &connection, output).await
     }
 
     /// Without optimization, an `async` function would keep the futures of all commands on its stack.
@@ -283,8 +320,15 @@ impl Cli {
         output: &'a mut Output,
     ) -> LocalBoxFuture<'a, Result<(), Failure>> {
         match command {
+            Command::Setup(setup) => Box::pin(setup.run(connection, output)),
+            Command::Context(context) => Box::pin(context.run(connection, output)),
+            #[cfg(node)]
+            Command::Relay(relay) => Box::pin(relay.run(connection, output)),
+            #[cfg(node)]
+            Command::Probe(probe) => Box::pin(probe.run(connection, output)),
             Command::Stop(stop) => Box::pin(stop.run(connection, output)),
             Command::Upgrade(upgrade) => Box::pin(upgrade.run(connection, output)),
+            #[cfg(node)]
             Command::Dev(dev) => Box::pin(dev.run(connection)),
             Command::Leave(leave) => Box::pin(leave.run(connection, output)),
             Command::Backup(backup) => Box::pin(backup.run(connection, output)),
@@ -323,16 +367,16 @@ impl Cli {
             Command::Volume(volume) => Box::pin(volume.run(connection, output)),
             Command::Logs(logs) => Box::pin(logs.run(connection, output)),
             Command::Exec(exec) => Box::pin(exec.run(connection)),
+            #[cfg(node)]
             Command::Compat(compat) => Box::pin(compat.run(connection, output)),
             Command::Complete(complete) => Box::pin(complete.run(connection, output)),
-            Command::Keeper(_)
-            | Command::Start(_)
-            | Command::Join(_)
-            | Command::Completion(_)
-            | Command::Man(_)
-            | Command::Convert(_)
-            | Command::Ledger(_)
-            | Command::Spec(_) => unreachable!("handled in `run`"),
+            #[cfg(node)]
+            Command::Keeper(_) | Command::Start(_) | Command::Join(_) | Command::Ledger(_) => {
+                unreachable!("handled in `run`")
+            }
+            Command::Init(_) | Command::Completion(_) | Command::Man(_) | Command::Convert(_) | Command::Spec(_) => {
+                unreachable!("handled in `run`")
+            }
         }
     }
 }

@@ -29,13 +29,13 @@ methods! {
 impl Client {
     /// Whether requests are made with a token, including that of a `deploy` step.
     pub fn has_token(&self) -> bool {
-        !matches!(self.place, Place::Socket(_))
+        !matches!(self.place, Place::Socket(_) | Place::Relay(_))
     }
 
     /// The client's token; `None` on a local socket.
     pub fn token(&self) -> Option<String> {
         match &self.place {
-            Place::Socket(_) | Place::Step(..) => None,
+            Place::Socket(_) | Place::Step(..) | Place::Relay(_) => None,
             Place::Remote(remote) => remote.token(),
         }
     }
@@ -43,13 +43,18 @@ impl Client {
     /// The URL of the remote node's web UI.
     pub fn page(&self) -> Option<String> {
         match &self.place {
-            Place::Socket(_) | Place::Step(..) => None,
+            Place::Socket(_) | Place::Step(..) | Place::Relay(_) => None,
             Place::Remote(remote) => Some(remote.page()),
         }
     }
 }
 
 impl Client {
+    /// The ID of the node's cluster, as the node states it.
+    pub async fn cluster(&self) -> Result<String, ClientError> {
+        Ok(self.call(IDENTITY.at([]).query(&Default::default())).await?.cluster)
+    }
+
     pub async fn create_token(&self, new: &NewToken) -> Result<MadeToken, ClientError> {
         self.create_limited_token(&new.clone().into()).await
     }

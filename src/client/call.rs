@@ -178,6 +178,9 @@ impl Client {
         timeout: Timeout,
         response: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
+        if let Place::Relay(relay) = &self.place {
+            relay.open().await?;
+        }
         let limit = match timeout {
             Timeout::AtLeast(limit) => self.timeout.max(limit),
             Timeout::LongerBy(more) => self.timeout + more,
@@ -198,7 +201,7 @@ impl Client {
             if let Ok(response) = tokio::time::timeout(SLOW_AFTER, &mut response).await {
                 return response;
             }
-            let node = if matches!(self.place, Place::Remote(_)) { "the node" } else { "this node" };
+            let node = if self.socket().is_none() { "the node" } else { "this node" };
             if !has_told.swap(true, Ordering::Relaxed) {
                 tell(&format!("waiting for {}", awaits.unwrap_or(node)));
             }

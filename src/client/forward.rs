@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Response};
 
-use crate::{Client, ClientError, Place, broken, chain, connect, full};
+use crate::{Client, ClientError, broken, chain, full};
 
 /// Time allowed for a forwarded request, which may wait for a job to stop.
 const FORWARDED_WITHIN: Duration = Duration::from_secs(60);
@@ -21,10 +21,7 @@ impl Client {
     ) -> Result<Response<Incoming>, ClientError> {
         let mut request = self.ask(method, path).body(full(body)).map_err(broken)?;
         request.headers_mut().extend(headers);
-        let mut sender = match &self.place {
-            Place::Socket(path) | Place::Step(path, _) => connect(path).await?,
-            Place::Remote(remote) => remote.connect().await?,
-        };
+        let mut sender = self.connect().await?;
         let response = tokio::time::timeout(FORWARDED_WITHIN, sender.send_request(request)).await;
         response.map_err(|_| ClientError::TimedOut(FORWARDED_WITHIN))?.map_err(|error| broken(chain(&error)))
     }

@@ -23,6 +23,7 @@ mod operations;
 pub mod proof;
 mod proxies;
 mod proxy;
+pub mod relay;
 mod releases;
 pub mod remote;
 mod routes;
@@ -52,7 +53,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST};
+use hyper::header::{AUTHORIZATION, HOST, UPGRADE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -60,11 +61,11 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use narun_core::ids::{BlobHash, SecretName};
+#[cfg(target_os = "linux")]
+use narun_sys::socket::connect as connect_unix;
 
 pub use jobs::Page;
 pub use remote::Remote;
-
-use narun_sys::socket;
 
 use crate::call::Call;
 use crate::endpoints::*;
@@ -151,6 +152,7 @@ pub struct Client {
     timeout: Duration,
     teller: Option<Teller>,
     following: Option<Arc<following::Following>>,
+    before_change: Option<fn()>,
 }
 
 /// The node's endpoint.
@@ -162,6 +164,7 @@ enum Place {
     Step(PathBuf, String),
     /// HTTP or HTTPS.
     Remote(Arc<Remote>),
+    Relay(Arc<dyn relay::Relay>),
 }
 
 /// Reports a slow response, once.
@@ -264,17 +267,26 @@ methods! {
 impl Client {
     /// A client for the API at `socket`. `timeout` applies to each response, but not to streams.
     pub fn new(socket: impl Into<PathBuf>, timeout: Duration) -> Self {
-        Self { place: Place::Socket(socket.into()), timeout, teller: None, following: None }
+        Self::at(Place::Socket(socket.into()), timeout)
     }
 
     /// A client for a workflow's `deploy` step.
     pub fn of_step(socket: impl Into<PathBuf>, token: String, timeout: Duration) -> Self {
-        Self { place: Place::Step(socket.into(), token), timeout, teller: None, following: None }
+        Self::at(Place::Step(socket.into(), token), timeout)
     }
 
     /// A client for a remote node.
     pub fn remote(remote: Remote, timeout: Duration) -> Self {
-        Self { place: Place::Remote(Arc::new(remote)), timeout, teller: None, following: None }
+        Self::at(Place::Remote(Arc::new(remote)), timeout)
+    }
+
+    fn at(place: Place, timeout: Duration) -> Self {
+        Self { place, timeout, teller: None, following: None, before_change: None }
+    }
+
+    /// Calls `announce` before each request that may change something.
+    pub fn announcing(self, announce: fn()) -> Self {
+        Self { before_change: Some(announce), ..self }
     }
 
     /// Sets another timeout, and disables reporting of slow responses and the repetition of reads.
@@ -296,7 +308,7 @@ impl Client {
     pub fn socket(&self) -> Option<&Path> {
         match &self.place {
             Place::Socket(path) | Place::Step(path, _) => Some(path),
-            Place::Remote(_) => None,
+            Place::Remote(_) | Place::Relay(_) => None,
         }
     }
 
@@ -333,17 +345,24 @@ impl Client {
     fn ask(&self, method: Method, path: &str) -> hyper::http::request::Builder {
         let local = |method| Request::builder().method(method).uri(path).header(HOST, "narun");
         match &self.place {
-            Place::Socket(_) => local(method),
+            Place::Socket(_) | Place::Relay(_) => local(method),
             Place::Step(_, token) => local(method).header(AUTHORIZATION, format!("Bearer {token}")),
             Place::Remote(remote) => remote.ask(method, path),
         }
     }
 
+    async fn connect(&self) -> Result<Sender, ClientError> {
+        match &self.place {
+            Place::Socket(path) | Place::Step(path, _) => connect(path).await,
+            Place::Remote(remote) => remote.connect().await,
+            Place::Relay(relay) => shake_hands(relay.connect().await?).await,
+        }
+    }
+
     async fn exchange(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, ClientError> {
-        let mut sender = match &self.place {
-            Place::Socket(path) | Place::Step(path, _) => connect(path).await?,
-            Place::Remote(remote) => remote.connect().await?,
-        };
+        let mut sender = self.connect().await?;
+        let may_change = request.method() != Method::GET || request.headers().contains_key(UPGRADE);
+        self.before_change.filter(|_| may_change).inspect(|announce| announce());
         let response = sender.send_request(request).await.map_err(|error| broken(chain(&error)))?;
         let (status, is_remote) = (response.status(), matches!(self.place, Place::Remote(_)));
         let is_page = is_remote && proxy::is_page(response.headers());
@@ -372,11 +391,16 @@ type Sender = http1::SendRequest<RequestBody>;
 
 async fn connect(socket: &Path) -> Result<Sender, ClientError> {
     let no_node = |cause| ClientError::NoNode { place: socket.display().to_string(), cause };
-    let stream = tokio::time::timeout(CONNECT_WITHIN, socket::connect(socket))
+    let stream = tokio::time::timeout(CONNECT_WITHIN, connect_unix(socket))
         .await
         .map_err(|_| no_node(io::Error::new(io::ErrorKind::TimedOut, "too many pending connections")))?
         .map_err(no_node)?;
     shake_hands(stream).await
+}
+
+#[cfg(not(target_os = "linux"))]
+async fn connect_unix(socket: &Path) -> io::Result<tokio::net::UnixStream> {
+    tokio::net::UnixStream::connect(socket).await
 }
 
 /// Performs the HTTP/1 handshake.

@@ -4,6 +4,7 @@
 //! key, and adds the statements that make it a member. A token names its cluster, so its holder can check both.
 
 use data_encoding::BASE64;
+use ring::signature::{ED25519, UnparsedPublicKey};
 
 use narun_core::ids::{ClusterId, NodeKey};
 use narun_crdt_core::admission::{Founding, Signatures, Signed};
@@ -36,6 +37,23 @@ struct Proof {
     founding: Founding,
     #[n(2)]
     statements: Vec<Signed>,
+}
+
+/// Verifies the signatures of nodes, and has no key of its own.
+pub(crate) struct Verifier;
+
+impl Signatures for Verifier {
+    fn key(&self) -> NodeKey {
+        NodeKey([0; 32])
+    }
+
+    fn sign(&self, _: &[u8]) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn verify(&self, key: &NodeKey, bytes: &[u8], signature: &[u8]) -> bool {
+        UnparsedPublicKey::new(&ED25519, key.0).verify(bytes, signature).is_ok()
+    }
 }
 
 /// Checks that a member of `cluster` signed this certificate and nonce. The error is a message for users.
@@ -100,7 +118,7 @@ mod tests {
             let proof = create(by, &founding, Vec::new(), Some(certificate), "once".into());
             Identity { node: None, key: by.key().to_string(), cluster: cluster.to_string(), proof }
         };
-        let check = |told: &Identity, cluster, nonce| check(&outsider, told, (cluster, [7; 32], nonce));
+        let check = |told: &Identity, cluster, nonce| check(&Verifier, told, (cluster, [7; 32], nonce));
         assert_eq!(check(&told(&own, [7; 32]), cluster, "once"), Ok(own.key()));
         assert!(check(&told(&own, [7; 32]), cluster, "again").unwrap_err().contains("between"));
         assert!(check(&told(&own, [8; 32]), cluster, "once").unwrap_err().contains("between"));

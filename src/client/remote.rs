@@ -23,7 +23,6 @@ use tokio_rustls::TlsConnector;
 
 use narun_core::ids::ClusterId;
 use narun_crdt_core::bearer::Bearer;
-use narun_identity::Identity as Keys;
 
 use crate::wire::access::Identity;
 use crate::{CONNECT_WITHIN, ClientError, Sender, broken, chain, decode, empty, proof, shake_hands, whole};
@@ -173,7 +172,7 @@ impl Remote {
         };
         let told = timeout(CONNECT_WITHIN, answer).await.map_err(|_| "the server does not respond".to_owned())?;
         let told = told.map_err(|_| "the server does not identify itself as a narun node".to_owned())?;
-        proof::check(&Keys::generate(), &told, (cluster, hash, &nonce)).map(drop)
+        proof::check(&proof::Verifier, &told, (cluster, hash, &nonce)).map(drop)
     }
 }
 

@@ -34,6 +34,11 @@ pub(crate) struct Local {
     pub(crate) reach: Reach,
 }
 
+/// The addresses at which other hosts may reach this one, in order of preference.
+pub fn network_addresses() -> Vec<IpAddr> {
+    addresses().into_iter().filter(|local| local.reach <= Reach::Network).map(|local| local.ip).collect()
+}
+
 /// All usable addresses, in order of preference. Empty if the system call fails.
 pub(crate) fn addresses() -> Vec<Local> {
     let Ok(found) = getifaddrs() else { return Vec::new() };

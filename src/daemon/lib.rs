@@ -49,6 +49,7 @@ use narun_sys::clock;
 
 use binary::{Process, Successor};
 pub use error::RunError;
+pub use interfaces::network_addresses;
 pub use options::SLOTS_MIN;
 use prepare::Prepared;
 use run::{Beginning, run};

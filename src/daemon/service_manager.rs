@@ -22,6 +22,12 @@ pub fn tell_ready() {
     notify("READY=1");
 }
 
+/// Whether standard output leads to the journal (systemd.exec(5), `$JOURNAL_STREAM`).
+pub fn logs_standard_output() -> bool {
+    let own = nix::sys::stat::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+    own.is_ok_and(|own| std::env::var_os("JOURNAL_STREAM").is_some_and(|stream| stream == *own))
+}
+
 /// Asks the service manager to wait this long for the node to exit, even if the unit's `TimeoutStopSec=` is shorter.
 pub(crate) fn extend_timeout(to: Duration) {
     notify(&format!("EXTEND_TIMEOUT_USEC={}", to.as_micros()));

@@ -178,7 +178,11 @@ fn inherit_owner(entry: &Entry, above: &Folder, how: Unpack) -> io::Result<()> {
 
 /// Creates an entry under a temporary name, and renames it to `name`.
 fn replace(above: &Folder, name: &OsStr, create: impl FnOnce(&OsStr) -> io::Result<()>) -> io::Result<()> {
-    let unfinished = format!(".narun-copy-{}", nix::unistd::gettid());
+    #[cfg(feature = "host")]
+    let writer = nix::unistd::gettid();
+    #[cfg(not(feature = "host"))]
+    let writer = std::process::id();
+    let unfinished = format!(".narun-copy-{writer}");
     let unfinished = OsStr::new(&unfinished);
     // It exists only if an earlier copy was killed.
     let _ = above.remove_file(unfinished);

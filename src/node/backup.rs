@@ -11,7 +11,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use narun_blobs::store::{BlobError, BlobStore};
+use narun_core::ids::ClusterId;
 use narun_core::layout::Layout;
+use narun_core::shell_error::ShellError;
 use narun_core::time::Wall;
 use narun_crdt::trust::Gone;
 use narun_database::StoreError;
@@ -224,6 +226,18 @@ fn check_databases(from: &Layout, scratch: &Layout) -> Result<(), BackupError> {
 pub fn ended_membership(data_dir: &Path) -> Option<Gone> {
     let stored = Store::open(&Layout::new(data_dir).database()).and_then(|store| store.read()).ok()?;
     EngineConfig::read_gone(&stored).ok()?
+}
+
+/// The cluster of which the stopped node in `data_dir` is a member, if any.
+pub fn stored_cluster(data_dir: &Path) -> Result<Option<ClusterId>, ShellError> {
+    let path = Layout::new(data_dir).database();
+    if !path.exists() {
+        return Ok(None);
+    }
+    let stored = Store::open(&path).and_then(|store| store.read()).map_err(ShellError::permanent)?;
+    let is_gone = EngineConfig::read_gone(&stored).map_err(ShellError::permanent)?.is_some();
+    let found = EngineConfig::read_cluster(&stored).map_err(ShellError::permanent)?;
+    Ok(found.filter(|_| !is_gone).map(|(founding, _)| founding.cluster()))
 }
 
 fn prepare(to: &Path, original: &Path) -> Result<PathBuf, BackupError> {

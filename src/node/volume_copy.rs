@@ -12,13 +12,11 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use futures::{SinkExt, StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::bytes::Bytes;
-use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use narun_core::ids::{NodeKey, VolumeId};
 use narun_core::layout::Layout;
@@ -27,6 +25,8 @@ use narun_folders::exchange::{Unpack, inside, pack, unpack};
 use narun_folders::quota;
 use narun_folders::remove::remove;
 use narun_gossip::transport::{Protocol, Transport};
+pub use narun_sys::pipe::Pieces;
+use narun_sys::pipe::consume;
 
 use crate::logs::serve::read_frame;
 use crate::logs::wire::encode;
@@ -43,9 +43,6 @@ const COPIES_MAX: usize = 16;
 
 /// How long a member may take to send its request. It does so right after opening the stream.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
-
-/// A stream of bytes. It ends with an error unless it is complete.
-pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
 /// A path in a volume.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -145,15 +142,6 @@ pub fn produce(work: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'sta
         }
     });
     pieces.boxed()
-}
-
-/// Runs `work` on a blocking thread, where it reads a stream.
-pub async fn consume<T: Send + 'static>(
-    pieces: Pieces,
-    work: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let mut source = SyncIoBridge::new(StreamReader::new(pieces));
-    tokio::task::spawn_blocking(move || work(&mut source)).await?
 }
 
 /// This node's volumes, and the way to those of others.

@@ -248,7 +248,7 @@ fn unknown_field(table: &[Field], name: &str) -> String {
     if name == "<<" {
         return "YAML merge keys are not supported; write out the fields".to_owned();
     }
-    match suggestion(table, name) {
+    match suggestion(table, name).filter(|_| !name.starts_with("domain")) {
         Some(known) => format!("unknown field; did you mean `{known}`?"),
         None => match NOT_FIELDS.iter().find(|(word, _)| plain(word) == plain(name)) {
             Some((_, instead)) => format!("unknown field; {instead}"),
@@ -301,14 +301,18 @@ const SYNONYMS: [(&str, &str); 39] = [
 ];
 
 /// Fields of other tools that have no counterpart, and what to do instead.
-const NOT_FIELDS: [(&str, &str); 6] = [
+const NOT_FIELDS: [(&str, &str); 8] = [
     ("after", "only the services of an app have a start order: see `dependsOn` in `narun.yaml`"),
     ("binary", "pass the program's file on the command line: `narun deploy --config FILE BINARY`"),
     ("continueOnError", "use `make || true` to continue a script, or `always: true` to run a step after a failure"),
     ("dependsOn", "only the services of an app have a start order: put them into a `narun.yaml` for `narun up`"),
+    ("domain", ROUTES_HINT),
+    ("domains", ROUTES_HINT),
     ("envFile", "only a specification has this field, at its top level; set the variables in `env`"),
     ("shell", "the first line of a script names its interpreter, as in `#!/bin/bash -e`"),
 ];
+
+const ROUTES_HINT: &str = "a service gets a domain with `routes: [{host: example.com}]`";
 
 /// Normalises a name by ignoring case, dashes and underscores.
 pub(crate) fn plain(text: &str) -> String {

@@ -67,6 +67,11 @@ pub(crate) fn write(command: Option<&String>, release: &ReleaseSpec) -> Map<Stri
 }
 
 impl ServiceSpec {
+    /// `command`, if it is an absolute path. Without uploaded files, it names a program of the hosts.
+    pub fn absolute_command(&self) -> Option<&str> {
+        self.command.as_deref().filter(|command| command.starts_with('/'))
+    }
+
     /// The arguments of the program that `command` names.
     pub fn all_args(&self) -> impl Iterator<Item = &String> {
         self.release.command_args.iter().flatten().chain(&self.args)

@@ -11,7 +11,10 @@ use crate::tree::WRITTEN_LEN_MAX;
 /// counts as omitted.
 pub fn json_schema() -> Value {
     let limit = format!("A service or schedule, at most {WRITTEN_LEN_MAX} bytes of YAML or JSON.");
-    of("narun specification", &limit, FIELDS)
+    let mut schema = of("narun specification", &limit, FIELDS);
+    // A folder or an image brings its own tag.
+    schema["required"] = json!(["name"]);
+    schema
 }
 
 /// The schema of a file with these fields.

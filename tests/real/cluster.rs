@@ -115,22 +115,31 @@ impl Answer {
 
 /// Runs the binary without any node in its environment.
 pub(crate) fn narun<S: AsRef<OsStr>>(words: &[S]) -> Answer {
-    Answer::of(bare().args(words))
+    Answer::of(bare_for(words).args(words))
 }
 
 /// Runs a command against the node of this data directory.
 pub(crate) fn narun_at<S: AsRef<OsStr>>(data_dir: &Path, words: &[S]) -> Answer {
-    Answer::of(bare().env("NARUN_DATA_DIR", data_dir).args(words))
+    Answer::of(bare_for(words).env("NARUN_DATA_DIR", data_dir).args(words))
 }
 
 /// Runs a command that can find a node only through these environment variables.
 pub(crate) fn narun_by<S: AsRef<OsStr>>(env: &[(&str, &str)], words: &[S]) -> Answer {
-    Answer::of(bare().envs(env.iter().copied()).env("NARUN_DATA_DIR", "/nonexistent").args(words))
+    Answer::of(bare_for(words).envs(env.iter().copied()).env("NARUN_DATA_DIR", "/nonexistent").args(words))
 }
 
-/// Returns a command for the binary with narun's environment variables removed.
-fn bare() -> Command {
-    bare_of(&exe())
+/// Returns a command without narun's environment variables, for the binary that is to run these words.
+pub(crate) fn bare_for<S: AsRef<OsStr>>(words: &[S]) -> Command {
+    bare_of(&client_for(words).unwrap_or_else(exe))
+}
+
+/// The client without a node that `NARUN_TEST_CLIENT` names, unless the words need the whole binary.
+fn client_for<S: AsRef<OsStr>>(words: &[S]) -> Option<PathBuf> {
+    const OF_NODES: [&str; 9] = ["start", "join", "stop", "keeper", "dev", "ledger", "compat", "backup", "restore"];
+    let is_among = |word: &S, all: &[&str]| all.iter().any(|it| word.as_ref() == *it);
+    let needs_node = words.first().is_some_and(|word| is_among(word, &OF_NODES))
+        || words.iter().any(|word| is_among(word, &["run-local", "extract"]));
+    std::env::var_os("NARUN_TEST_CLIENT").filter(|_| !needs_node).map(PathBuf::from)
 }
 
 fn bare_of(program: &Path) -> Command {
@@ -140,6 +149,8 @@ fn bare_of(program: &Path) -> Command {
     }
     // No test may contact a public CA.
     command.env("NARUN_ACME_LOOPBACK_ONLY", "1");
+    // Nor may it reach a cluster of the developer.
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 
@@ -349,7 +360,7 @@ impl Node {
 
     /// Returns a command that targets this node.
     pub(crate) fn command<S: AsRef<OsStr>>(&self, words: &[S]) -> Command {
-        let mut command = bare_of(&self.program);
+        let mut command = if self.program == exe() { bare_for(words) } else { bare_of(&self.program) };
         command.env("NARUN_DATA_DIR", self.data_dir()).args(words);
         command
     }

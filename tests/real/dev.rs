@@ -56,6 +56,8 @@ fn a_folder_is_deployed_whenever_it_changes_and_nothing_is_left_behind() {
     };
     serves("one");
     assert!(printed().contains("#code="), "{}", printed());
+    assert_eq!(ingress.request("GET", "127.0.0.1", "/page", &[]).unwrap().body, "one");
+    eventually("the app's output", || printed().contains("GET /page").then_some(()));
 
     // A mistake is reported, and the next change is deployed.
     fs::write(&app, "name: site\nservces: {}").unwrap();

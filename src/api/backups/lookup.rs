@@ -1,7 +1,7 @@
 //! Finds snapshots and backups in a target. Wiring.
 
 use narun_core::refusal::Refusal;
-use narun_describe::backups::backup_of;
+use narun_describe::buckets::backup_of;
 use narun_node::targets::bucket;
 use narun_snapshots::Bucket;
 use narun_snapshots::Snapshot;

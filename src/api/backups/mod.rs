@@ -12,7 +12,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
-use narun_blobs::pipe::written_by;
 use narun_client::wire::ErrorWords;
 use narun_client::wire::targets::*;
 use narun_core::ids::TargetName;
@@ -21,7 +20,7 @@ use narun_core::secret_value::SecretValue;
 use narun_core::shell_error::ShellError;
 use narun_crdt::snapshot::{Cause, Snapshot, volume_of};
 use narun_crdt::target::{Backup, Location, RecoveryKey, RunState, TargetKeys, merged, secret_of, series_of};
-use narun_describe::backups::{KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, stored};
+use narun_describe::buckets::{KEY_LEN_MAX, backup_of, backups_in, cluster_backup, credentials, record_of, stored};
 use narun_engine::backups::{NewTarget, TargetView};
 use narun_engine::view::View;
 use narun_node::snapshots::ABSENT;
@@ -31,6 +30,7 @@ use narun_secrets::vault::Vault;
 use narun_snapshots::bucket::{Checked, Pruned};
 use narun_snapshots::{Bucket, Error, Progress};
 use narun_sys::blocking;
+use narun_sys::pipe::written_by;
 
 use self::lookup::open_backup;
 use crate::access::caller::Subject;

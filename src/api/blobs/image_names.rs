@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use narun_core::ids::BlobHash;
 use narun_core::oci;
 use narun_core::refusal::Refusal;
-use narun_engine::blobs::names::{DIGEST, DIGITS_MIN};
+use narun_core::stored_program::{DIGEST, DIGITS_MIN};
 use narun_engine::blobs::references::{Reference, Referred};
 
 /// Resolves a name to blobs. The name is an image (with or without its platform), a container image with its prefix, a

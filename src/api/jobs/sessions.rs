@@ -16,13 +16,13 @@ use tokio::time::{Instant, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 
 use narun_client::wire::sessions::{At, FirstTold, JobEvent, JobEvents, NewExec, Told};
+use narun_core::feature::Feature;
 use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::terminal::{SIDE_MAX, Size};
 use narun_crdt::access::Grant;
 use narun_describe::words::nearest;
 use narun_engine::access::Intent;
-use narun_engine::compat::Feature;
 use narun_engine::view::{InstanceState, name_of};
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};

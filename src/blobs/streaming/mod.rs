@@ -28,12 +28,12 @@ use crate::exchange::Exchange;
 use crate::fetch::{FetchError, Order};
 use crate::frames::invalid;
 use crate::manifest::Manifest;
-use crate::pipe::written_by;
 use crate::plan::Urgency;
 use crate::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
 use crate::swarm::{Fault, STALL_MAX};
 use crate::throttle::{TAKER_STALL_MAX, Throttle};
 use crate::write_back::WriteBack;
+use narun_sys::pipe::written_by;
 
 /// Fetches a blob from one member, resuming where the last attempt stopped. The inner error is the member's fault.
 pub(crate) async fn fetch(

@@ -3,4 +3,5 @@
 pub(crate) mod audit;
 pub(crate) mod token;
 mod token_rule;
+mod tunnel;
 pub(crate) mod ui;

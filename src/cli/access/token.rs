@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use narun_blobs::limits::Limit;
+use narun_blobs_core::limits::Limit;
 use narun_client::wire::access::{self, Limited, MadeToken, NewToken};
 use narun_crdt::access::{Action, Right, matches};
 

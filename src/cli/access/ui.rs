@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,17 +17,20 @@ use narun_client::wire::Hidden;
 use narun_client::wire::access::PAGE_SUFFIX;
 use narun_client::wire::access::{NewLink, NewToken};
 
+use super::tunnel::Tunnel;
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
+use crate::ssh::relay::Ssh;
 
 /// The default session lifetime: a working day.
 const TTL_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 
 /// Open the web UI in a browser
 ///
-/// Prints a sign-in link that can be used once, within one minute. On a desktop, the link opens automatically.
+/// Prints a sign-in link that can be used once, within one minute. On a desktop, the link opens automatically. Over
+/// `ssh://`, the link leads to a port of this computer, and the command relays it until Ctrl-C.
 ///
 /// The web UI shows the whole cluster live and offers the same operations as the commands. --role sets its permissions.
 /// If NARUN_TOKEN is set and none of --role, --run-as and --ttl is given, the session has that token's permissions.
@@ -36,7 +40,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 Examples:
   narun ui
   narun ui --role read --ttl 30d       for a wall display
-  ssh -L 7471:127.0.0.1:7471 n1        makes n1's link work on your own host")]
+  narun ui --api ssh://root@n1")]
 pub(crate) struct Ui {
     /// Role of the session: read, operate, approve or admin [default: admin]
     #[arg(long, value_name = "ROLE", ignore_case = true, value_parser = ["read", "operate", "approve", "admin"])]
@@ -54,16 +58,16 @@ pub(crate) struct Ui {
 
 impl Ui {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let client = connection.client()?;
+        let (client, relay) = connection.client_and_relay()?;
         let no_open = self.no_open || connection.wants_json();
         let (new, created) = self.token(&client).await?;
-        let printed = print_link(&client, &new, output).await;
+        let printed = print_link(&client, &new, relay, output).await;
         if let (Err(_), Some(id)) = (&printed, created)
             && let Err(error) = client.revoke_token(&id).await
         {
             note(format!("warning: cannot revoke the unused token `{id}`: {error}"));
         }
-        let url = printed?;
+        let (url, tunnel) = printed?;
         // A link works only on the node that has created it, and the route may lead to any ingress node.
         if client.page().is_none()
             && let Ok(routes) = client.routes().await
@@ -75,7 +79,10 @@ impl Ui {
         if !no_open && let Some(why) = open(&url) {
             note(why);
         }
-        Ok(())
+        match tunnel {
+            Some(tunnel) => tunnel.serve().await,
+            None => Ok(()),
+        }
     }
 
     /// The token for the browser: the caller's token, or a new one for this session only, with its ID.
@@ -99,17 +106,26 @@ impl Ui {
     }
 }
 
-/// Creates and prints a sign-in link, and returns its URL.
-async fn print_link(client: &Client, new: &NewLink, output: &mut Output) -> Result<String, Failure> {
+/// Creates and prints a sign-in link, and returns its URL, with the tunnel that it leads to.
+async fn print_link(
+    client: &Client,
+    new: &NewLink,
+    relay: Option<Arc<Ssh>>,
+    output: &mut Output,
+) -> Result<(String, Option<Tunnel>), Failure> {
     let link = client.create_link(new).await?;
     let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
         Failure::failed("the web UI is unavailable: this node has no HTTP listener")
             .hint("enable it with `narun start --http 127.0.0.1:7471`; choose another port if that one is in use")
     })?;
+    let (tunnel, url) = match relay {
+        Some(relay) => Tunnel::open(relay, &url).await.map(|(tunnel, url)| (Some(tunnel), url))?,
+        None => (None, url),
+    };
     let url = format!("{url}#code={}", link.code);
     output.answer(&json!({ "url": url, "good_for_seconds": link.good_for_seconds }), || format!("{url}\n"))?;
     output.flush()?;
-    Ok(url)
+    Ok((url, tunnel))
 }
 
 /// Opens a browser if there is a desktop session. Returns a message if that fails.
@@ -118,10 +134,12 @@ async fn print_link(client: &Client, new: &NewLink, output: &mut Output) -> Resu
 /// therefore gets a private file that redirects to the link.
 fn open(url: &str) -> Option<String> {
     let has = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let folder = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
-    if !(has("DISPLAY") || has("WAYLAND_DISPLAY")) || Uid::effective().is_root() {
-        return None;
-    }
+    // Both directories belong to the user alone.
+    let (opener, folder, has_desktop) = match cfg!(target_os = "macos") {
+        true => ("open", "TMPDIR", !has("SSH_CONNECTION")),
+        false => ("xdg-open", "XDG_RUNTIME_DIR", has("DISPLAY") || has("WAYLAND_DISPLAY")),
+    };
+    let folder = PathBuf::from(std::env::var_os(folder).filter(|_| has_desktop && !Uid::effective().is_root())?);
     let path = folder.join("narun-ui.html");
     let page =
         format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\"><a href=\"{url}\">narun</a>\n");
@@ -132,8 +150,8 @@ fn open(url: &str) -> Option<String> {
         return Some(format!("cannot open a browser: {}: {error}", path.display()));
     }
     let opened =
-        Command::new("xdg-open").arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    opened.err().map(|error| format!("cannot open a browser: `xdg-open`: {error}"))
+        Command::new(opener).arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    opened.err().map(|error| format!("cannot open a browser: `{opener}`: {error}"))
 }
 
 #[cfg(test)]

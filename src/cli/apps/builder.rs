@@ -1,6 +1,6 @@
 //! Builds container images with a tool on the client, and loads them into the cluster. Shell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Stdio;
@@ -40,6 +40,15 @@ pub(super) async fn build_all(client: &Client, file: &AppFile, chosen: Option<Bu
     Ok(built)
 }
 
+/// The platform of the nodes, if they share one that is not this computer's, as with servers and a recent Mac.
+async fn foreign_platform(client: &Client) -> Option<String> {
+    let nodes = client.nodes().await.ok()?.into_iter().filter(|node| node.role == "member");
+    let mut all: BTreeSet<String> = nodes.filter_map(|node| node.arch).collect();
+    let arch =
+        all.pop_first().filter(|arch| all.is_empty() && arch != crate::setup::arch_name(std::env::consts::ARCH))?;
+    Some(format!("linux/{arch}"))
+}
+
 impl Builder {
     fn program(self) -> &'static str {
         match self {
@@ -70,6 +79,11 @@ impl Builder {
             return Err(Failure::failed(format!("the build context `{}` is not a directory", context.display())));
         }
         note(format!("building `{name}` with {}", self.program()));
+        let platform = match &build.platform {
+            None => foreign_platform(client).await,
+            named => named.clone(),
+        };
+        let build = &ImageBuild { platform, ..build.clone() };
         self.run(self.build_args(build, &context, name)).await?;
         let folder = tempfile::tempdir()
             .map_err(|error| Failure::failed(format!("cannot create a directory for the image: {error}")))?;

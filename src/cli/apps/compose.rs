@@ -9,7 +9,7 @@ use clap::Args;
 
 use narun_client::ClientError;
 use narun_client::wire::states::RevisionStatus;
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 use narun_spec::app::compose::{self, Converted, Deployed, Entry, Host, Options};
 use narun_spec::{Mistakes, ServiceSpec};
 
@@ -23,7 +23,7 @@ use crate::local::home;
 /// The files that only keep an empty directory in version control.
 const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
 
-#[derive(Args, Debug, Default, PartialEq, Eq)]
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 #[command(next_help_heading = "Compose options")]
 pub(super) struct ComposeArgs {
     /// Compose file; a later one overrides an earlier one
@@ -35,9 +35,9 @@ pub(super) struct ComposeArgs {
     /// File of variables for interpolation [default: `.env` beside the first file]
     #[arg(long = "env-file", value_name = "FILE")]
     env_files: Vec<PathBuf>,
-    /// Name of the app [default: `name` in the file, or that of its folder]
-    #[arg(short = 'p', long, value_name = "NAME")]
-    project_name: Option<String>,
+    /// Like --name, and prefers the Compose file of a folder
+    #[arg(short = 'p', long, value_name = "NAME", conflicts_with = "name")]
+    pub(super) project_name: Option<String>,
 }
 
 /// A Compose project on this computer.
@@ -47,6 +47,8 @@ pub(super) struct Project<'a> {
     /// Whether the user has named that file. Otherwise the files in its folder are selected as Compose does.
     is_named: bool,
     options: &'a ComposeArgs,
+    /// The value of `--name`.
+    pub(super) name: Option<String>,
     /// The files that have been read. A project is converted twice, and a file may be a pipe.
     read: RefCell<BTreeMap<String, Result<Vec<u8>, String>>>,
 }
@@ -54,6 +56,11 @@ pub(super) struct Project<'a> {
 impl ComposeArgs {
     pub(super) fn is_given(&self) -> bool {
         *self != Self::default()
+    }
+
+    /// Whether they do more than name one file and the app.
+    pub(super) fn need_compose(&self) -> bool {
+        self.files.len() > 1 || !self.profiles.is_empty() || !self.env_files.is_empty()
     }
 }
 
@@ -65,7 +72,7 @@ impl<'a> Project<'a> {
     /// `text` is that of the first file, if the user has named it.
     pub(super) fn new(path: PathBuf, text: Option<String>, options: &'a ComposeArgs) -> Self {
         let read: BTreeMap<_, _> = text.map(|text| (name_of(&path), Ok(text.into_bytes()))).into_iter().collect();
-        Self { path, is_named: !read.is_empty(), options, read: read.into() }
+        Self { path, is_named: !read.is_empty(), options, name: None, read: read.into() }
     }
 
     /// What the cluster has of the project. The mistakes in a file are reported even if no node can be reached.
@@ -105,7 +112,7 @@ impl<'a> Project<'a> {
             files: name.iter().cloned().chain(given.files.iter().skip(1).map(absolute)).collect(),
             env_files: given.env_files.iter().map(absolute).collect(),
             profiles: given.profiles.clone(),
-            name: given.project_name.clone(),
+            name: self.name.clone().or_else(|| given.project_name.clone()),
             folder: name_of(&named),
             deployed: deployed.clone(),
         };

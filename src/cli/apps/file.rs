@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use narun_spec::app::{self, App, compose};
+use narun_spec::app::{self, App, Variant, compose};
 use narun_spec::{FileKind, Mistakes};
 
 use super::compose::{ComposeArgs, Project};
@@ -19,6 +19,10 @@ use crate::local::{env_files, home};
 const NAMES: [&str; 3] = ["narun.yaml", "narun.yml", PROCFILE];
 
 const PROCFILE: &str = "Procfile";
+
+/// Files that describe a project to other tools.
+const PROJECT_FILES: [&str; 7] =
+    ["Dockerfile", "Containerfile", "package.json", "requirements.txt", "Gemfile", "go.mod", "Cargo.toml"];
 
 /// How many levels below a folder are searched for other app files, as in `deploy/staging/narun.yaml`.
 const APP_FILES_DEPTH: usize = 3;
@@ -69,21 +73,27 @@ impl<'a> Found<'a> {
                 (_, Some(file)) => return Ok(Self::Compose(Project::new(file, None, options))),
                 _ => {
                     let names = "no `narun.yaml`, no `compose.yaml` and no `Procfile`";
-                    let hint = "name the app's file, as in `narun up FILE`; `narun deploy` deploys a single service";
+                    let hint =
+                        "`narun init` writes a `narun.yaml` for it; `narun up FILE` reads a file of another name";
                     return Err(Failure::failed(format!("`{}` has {names}", path.display())).hint(hint));
                 }
             }
         }
-        let text = text_of(&path)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if PROJECT_FILES.contains(&&*name) {
+            return Err(Failure::failed(format!("{} is not an app file", shown(&path)))
+                .hint("run `narun init` in its folder to write a `narun.yaml`, and then `narun up`"));
+        }
+        let text = text_of(&path)?;
         let is_own = name.starts_with("narun.") || name.starts_with(PROCFILE);
         if !is_own && (options.is_given() || name.contains("compose") || FileKind::of(&text) == Some(FileKind::Compose))
         {
             return Ok(Self::Compose(Project::new(path, Some(text), options)));
         }
-        if options.is_given() {
+        if options.need_compose() {
             let message = format!("{} is not a Compose file, so the Compose options do not apply", shown(&path));
-            return Err(Failure::usage(message).hint("name the file without `-f`, as in `narun up FILE`"));
+            return Err(Failure::usage(message)
+                .hint("`environments` in a `narun.yaml` vary an app, with `narun up --env NAME`"));
         }
         Ok(Self::Text(path, text))
     }
@@ -119,27 +129,36 @@ impl AppFile {
     }
 
     /// Reads a `narun.yaml` or a Procfile. With `keeps_secrets`, it does not read the `secretsFile`.
-    pub(super) fn of_text(path: PathBuf, mut text: String, keeps_secrets: bool) -> Result<Self, Failure> {
+    pub(super) fn of_text(
+        path: PathBuf,
+        mut text: String,
+        variant: &Variant,
+        keeps_secrets: bool,
+    ) -> Result<Self, Failure> {
         let folder = folder_of(&path);
-        let invalid = |it: Mistakes| Failure::failed(format!("invalid app file {}:\n{}", shown(&path), indented(&it)));
+        let with = variant.environment.as_ref().map(|it| format!(" for the environment `{it}`")).unwrap_or_default();
+        let invalid = |it| Failure::failed(format!("invalid app file {}{with}:\n{}", shown(&path), indented(&it)));
         let is_procfile =
             path.file_stem().is_some_and(|stem| stem == PROCFILE) || FileKind::of(&text) == Some(FileKind::Procfile);
         if is_procfile {
             let whole = folder.canonicalize().unwrap_or_default();
-            let name =
-                whole.file_name().and_then(|name| app::name_of_folder(&name.to_string_lossy())).ok_or_else(|| {
-                    Failure::failed(format!("cannot name the app after the folder `{}`", whole.display()))
-                        .hint("give the folder a name with a letter from a to z, or write a `narun.yaml`")
-                })?;
+            let of_folder = || whole.file_name().and_then(|name| app::name_of_folder(&name.to_string_lossy()));
+            let name = variant.name.clone().or_else(of_folder).ok_or_else(|| {
+                Failure::failed(format!("cannot name the app after the folder `{}`", whole.display()))
+                    .hint("name it with `--name`")
+            })?;
             text = app::from_procfile(&name, &text, folder.join(".env").is_file()).map_err(invalid)?;
         }
         let is_absent = |file: &String| {
             let found = folder.join(home::expanded(file.into())).symlink_metadata();
             found.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
         };
-        let skipped = app::secrets_file_of(&text).filter(|file| keeps_secrets || is_absent(file));
-        let app = env_files::beside_without(&path, skipped.as_deref(), |files| App::parse_with(&text, files));
+        let skipped = variant.secrets_file(&text).filter(|file| keeps_secrets || is_absent(file));
+        let app = env_files::beside_without(&path, skipped.as_deref(), |files| App::parse_as(&text, files, variant));
         let app = app.map_err(invalid)?;
+        if *variant != Variant::default() {
+            text = variant.text(&text).unwrap_or(text);
+        }
         let keeps_secrets = skipped.is_some() || (is_procfile && app.secrets_file.is_none());
         let file = Self { path, folder, text, app, keeps_secrets, is_procfile, compose_secrets: Vec::new() };
         if !keeps_secrets {
@@ -157,9 +176,11 @@ impl AppFile {
     pub(super) fn secret_files(&self) -> Vec<PathBuf> {
         let sources = self.app.parts.iter().flat_map(|part| &part.source).map(|path| self.resolve(path));
         let roots: BTreeSet<PathBuf> = sources.chain([self.folder.clone()]).flat_map(|it| it.canonicalize()).collect();
-        let others = roots.iter().flat_map(|root| yaml_files(root, APP_FILES_DEPTH)).filter_map(|path| {
-            let text = input_file::read(&path, env_files::FILE_LEN_MAX).ok().filter(|it| it.contains("secretsFile"))?;
-            Some(folder_of(&path).join(home::expanded(app::secrets_file_of(&text)?.into())))
+        let files = roots.iter().flat_map(|root| yaml_files(root, APP_FILES_DEPTH));
+        let others = files.chain(self.path.is_file().then(|| self.path.clone())).flat_map(|path| {
+            let text = input_file::read(&path, env_files::FILE_LEN_MAX).ok().filter(|it| it.contains("secretsFile"));
+            let named = app::secrets_files_of(&text.unwrap_or_default());
+            named.into_iter().map(move |name| folder_of(&path).join(home::expanded(name.into())))
         });
         let own = self.app.secrets_file.iter().chain(&self.compose_secrets).map(|path| self.resolve(path));
         others.chain(own).flat_map(|path| with_target(&path)).collect()
@@ -178,6 +199,22 @@ impl AppFile {
     pub(super) fn resolve(&self, path: &str) -> PathBuf {
         self.folder.join(home::expanded(path.into()))
     }
+}
+
+/// The `context` of the app file in the working directory.
+pub(crate) fn context_in_folder() -> Result<Option<String>, Failure> {
+    let Some(path) = own_file_in(Path::new(".")) else { return Ok(None) };
+    // A file that this user cannot read is not theirs.
+    let text = input_file::read(&path, env_files::FILE_LEN_MAX).unwrap_or_default();
+    app::context_of(&text).map_err(|mistakes| {
+        Failure::failed(format!("cannot read the `context` in {}:\n{}", shown(&path), indented(&mistakes)))
+            .hint("correct the file, or select the cluster with `--context`")
+    })
+}
+
+/// The `narun.yaml` of a folder.
+pub(crate) fn own_file_in(folder: &Path) -> Option<PathBuf> {
+    NAMES.iter().filter(|name| **name != PROCFILE).map(|name| folder.join(name)).find(|path| path.is_file())
 }
 
 pub(super) fn folder_of(file: &Path) -> PathBuf {

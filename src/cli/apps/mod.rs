@@ -2,9 +2,11 @@
 //!
 //! `up` deploys an app, which `file` and `compose` read and whose images `builder` builds. `text` formats the output.
 
+pub(crate) mod advice;
 mod builder;
 mod compose;
-mod file;
+pub(crate) mod file;
+mod for_dev;
 mod ports;
 mod report;
 mod secrets;
@@ -22,7 +24,7 @@ use narun_client::wire::apps::RollbackOptions;
 use narun_client::wire::apps::{AppDeleted, AppDeletion, AppRevised, AppRollback};
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::{Operation, PartChange};
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
@@ -32,11 +34,13 @@ use crate::console::output::{Output, note};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum App {
-    #[command(alias = "ls")]
     List(List),
     Info(Info),
     #[command(name = "rollback")]
     RollBack(RollBack),
+    /// Delete an app, like `narun down`
+    #[command(alias = "down", after_long_help = "Example:\n  narun app delete shop")]
+    Delete(Down),
 }
 
 /// List apps
@@ -116,6 +120,7 @@ impl App {
                 let value = json!({ "app": app.app, "revision": app.revision, "parts": app.parts, "history": history });
                 output.answer(&value, || text::info(&app, &history))
             }
+            Self::Delete(down) => down.run(connection, output).await,
             Self::RollBack(RollBack { app_name, revision, with_secrets, yes }) => {
                 if with_secrets && !Feature::SafeDeploys.is_in(&client.version().await?.version) {
                     let text = "the node runs a version of narun that cannot restore secrets";

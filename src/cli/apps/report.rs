@@ -14,6 +14,7 @@ use narun_client::wire::{LogEvent, Logs};
 use narun_spec::ServiceSpec;
 use narun_spec::traffic::Tls;
 
+use super::for_dev::{MAIN_HOSTS, is_local};
 use crate::console::escape::one_line;
 use crate::console::output::note;
 use crate::services::failure_text::quoted;
@@ -88,8 +89,11 @@ async fn last_run(client: &Client, service: &str) -> Option<String> {
 
 /// The URLs of an app's routes. Only those for this computer have the ingress port, which a load balancer would hide.
 pub(super) async fn urls(client: &Client, revised: &AppRevised) -> Vec<String> {
-    let is_local = |host: &str| host == "localhost" || host.ends_with(".localhost");
-    let routes: Vec<_> = specs(revised).flat_map(|spec| spec.traffic.routes).collect();
+    let mut routes: Vec<_> = specs(revised).flat_map(|spec| spec.traffic.routes).collect();
+    // Under `narun dev`, the real domains lead to production.
+    if MAIN_HOSTS.iter().all(|host| routes.iter().any(|route| route.host == *host)) {
+        routes.retain(|route| is_local(&route.host) && route.host != MAIN_HOSTS[1]);
+    }
     let nodes = match routes.iter().any(|route| is_local(&route.host)) {
         true => client.clone().within(READ_WITHIN).nodes().await.unwrap_or_default(),
         false => Vec::new(),

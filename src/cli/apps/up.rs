@@ -14,21 +14,18 @@ use narun_client::wire::apps::{self as wire, AppRevised, NewPart, UpOptions};
 use narun_client::wire::states::PartChange;
 use narun_client::wire::{Given, ImageRef, Revision};
 use narun_client::{Client, ClientError};
-use narun_core::confinement::Limits;
-use narun_core::ids::FileName;
+use narun_core::feature::Feature;
+use narun_core::ids::{AppName, FileName};
 use narun_core::oci::Reference;
-use narun_engine::compat::Feature;
-use narun_engine::services::programs::of_host;
 use narun_folders::archive::Modes;
 use narun_spec::ServiceSpec;
 use narun_spec::app::compose::Deployed;
-use narun_spec::app::{Part, check_tag};
-use narun_spec::traffic::Tls;
+use narun_spec::app::{Part, Variant, check_tag};
 
 use super::builder::{Builder, Built};
 use super::compose::ComposeArgs;
 use super::file::{AppFile, Found, Unusable};
-use super::{builder, confirm_removal, print_notes, secrets, wait};
+use super::{builder, confirm_removal, for_dev, print_notes, secrets, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -59,13 +56,20 @@ const UNTAGGED: &str = "latest";
 Examples:
   narun up
   narun up --diff
-  narun up deploy/staging.yaml --tag v2 -y
+  narun up --env staging
+  narun up deploy/shop.yaml --name shop-test --tag v2 -y
   narun up -f compose.yaml -f compose.prod.yaml --profile mail
   narun up --print Procfile >narun.yaml")]
 pub(crate) struct Up {
     /// App file, Compose file, Procfile, or a folder that has one
     #[arg(value_name = "FILE", default_value = ".", conflicts_with = "files")]
     from: PathBuf,
+    /// Deploy this entry of `environments`, as the app APP-NAME
+    #[arg(long = "env", value_name = "NAME")]
+    environment: Option<String>,
+    /// Name of the app [default: `name` in the file, or that of its folder]
+    #[arg(long)]
+    name: Option<String>,
     /// Validate and show what would change, without deploying
     #[arg(long, visible_alias = "dry-run")]
     diff: bool,
@@ -93,12 +97,12 @@ pub(crate) struct Up {
     /// Tool that builds images [default: the first that is installed]
     #[arg(long, value_name = "TOOL", env = "NARUN_BUILDER")]
     builder: Option<Builder>,
-    /// Deploy every route with `tls: off`, for the cluster of `narun dev`, which has no certificates
-    #[arg(long, hide = true)]
-    no_tls: bool,
-    /// Deploy every part that has limits with `enforce: best-effort`, because `narun dev` may have no cgroups
-    #[arg(long, hide = true)]
-    relax_limits: bool,
+    /// Adapt the app to the cluster of `narun dev`
+    #[arg(long, hide = true, alias = "no-tls")]
+    for_dev: bool,
+    /// Ignored, because the command always waits and never attaches
+    #[arg(long, short = 'd', hide = true, alias = "detach", overrides_with = "wait")]
+    wait: bool,
     #[command(flatten)]
     compose: ComposeArgs,
 }
@@ -121,9 +125,18 @@ impl Up {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
         let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
         let read = match Found::at(&self.from, &self.compose)? {
-            Found::Compose(project) if self.print => AppFile::of_compose(&project, &Deployed::default()),
-            Found::Compose(project) => AppFile::of_compose(&project, &project.deployed(connection).await?),
-            Found::Text(path, text) => AppFile::of_text(path, text, self.keep_secrets).map_err(Unusable::from),
+            Found::Compose(_) if self.environment.is_some() => {
+                return Err(Failure::usage("a Compose file has no `environments`").hint(
+                    "override it with further files, as in `-f compose.yaml -f staging.yaml --name APP-staging`",
+                ));
+            }
+            Found::Compose(mut project) => {
+                project.name.clone_from(&self.name);
+                let deployed =
+                    if self.print { Deployed::default() } else { project.deployed(&connection.for_app(None)).await? };
+                AppFile::of_compose(&project, &deployed)
+            }
+            Found::Text(path, text) => self.read(path, text).map_err(Unusable::from),
         };
         let mut file = match read {
             Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
@@ -136,15 +149,11 @@ impl Up {
                 return Err(failure);
             }
         };
-        if self.no_tls {
-            let routes = file.app.parts.iter_mut().flat_map(|part| &mut part.spec.traffic.routes);
-            routes.for_each(|route| route.tls = Tls::Off);
+        if self.for_dev {
+            let is_root = nix::unistd::geteuid().is_root();
+            for_dev::adapt(&mut file.app, is_root).iter().for_each(|text| note(format!("note: {text}")));
         }
-        if self.relax_limits {
-            for confinement in file.app.parts.iter_mut().map(|part| &mut part.spec.confinement) {
-                confinement.best_effort |= confinement.limits != Limits::default();
-            }
-        }
+        let connection = &connection.for_app(file.app.context.clone());
         let client = connection.client()?;
         if !Feature::Apps.is_in(&client.version().await?.version) {
             return Err(
@@ -200,6 +209,23 @@ impl Up {
             client.up_with(&request, &UpOptions { request: Some(number), ..options.clone() }).await
         };
         Box::pin(wait::revise(connection, &client, output, (checked, "deployed"), send)).await
+    }
+
+    /// Reads a `narun.yaml` or a Procfile.
+    fn read(&self, path: PathBuf, text: String) -> Result<AppFile, Failure> {
+        let name = self.name.as_ref().or(self.compose.project_name.as_ref()).map(|name| AppName::new(name));
+        let name = name.transpose().map_err(|error| Failure::usage(format!("`--name`: {error}")))?;
+        let variant = Variant { environment: self.environment.clone(), name };
+        let file = AppFile::of_text(path, text, &variant, self.keep_secrets)?;
+        if variant.name.is_some() && !file.is_procfile && variant.environment.is_none() {
+            let outside = file.app.outside().into_iter().map(|it| format!("the {} `{}`", it.kind, it.name));
+            let secrets = file.app.secrets_file.iter().map(|path| format!("the values of `{path}`"));
+            let kept: Vec<String> = outside.chain(secrets).collect();
+            if !kept.is_empty() {
+                note(format!("warning: `--name` changes only the name; the app still uses {}", kept.join(", ")));
+            }
+        }
+        Ok(file)
     }
 
     /// The specification and the other inputs of a part's build.
@@ -274,7 +300,7 @@ async fn prepare(
     let is_folder = Program::is_folder(&source);
     let has_image = spec.container.image.is_some();
     let is_owner = spec.owns_shared_volumes(!source.is_empty());
-    if source.is_empty() && !has_image && !is_owner && of_host(&spec, &[]).is_none() {
+    if source.is_empty() && !has_image && !is_owner && spec.absolute_command().is_none() {
         return Err(Failure::failed(
             "with `source: none`, `command` must be the absolute path of a program on the hosts",
         )

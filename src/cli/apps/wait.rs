@@ -11,10 +11,10 @@ use narun_client::wire::apps::{App, AppPart, AppRevised, AppWait, PartRevised};
 use narun_client::wire::states::{AppOutcome, NodeStatus, PartChange, PartState};
 use narun_client::wire::{Instance, WaitFor};
 use narun_client::{Client, ClientError};
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 
 use super::report::{self, Migrations};
-use super::text;
+use super::{advice, text};
 use crate::connection::Connection;
 use crate::console::escape::one_line;
 use crate::console::failure::Failure;
@@ -167,12 +167,15 @@ impl Rollout<'_> {
     async fn failure(&self, app: &App) -> Failure {
         let (name, revision) = (&app.app, &app.revision);
         // The lines are read before a rollback replaces the instance. The cause is known even if they are not.
-        let mut lines = String::new();
+        let (mut lines, mut node) = (String::new(), None);
         if let Some(failure) = &revision.failure {
             let wanted = WaitFor { revision: failure.revision, id: None, timeout_ms: 0 };
             let waited = self.client.wait(&failure.service, &wanted).await;
             lines = match waited.ok().and_then(|waited| waited.failure) {
-                Some(failure) => last_lines(&failure),
+                Some(failure) => {
+                    node = Some(failure.node.clone());
+                    last_lines(&failure)
+                }
                 // The rollback has deleted a new part.
                 None if self.before.iter().all(|part| part.service != failure.service) => {
                     report::last_lines(self.client, &failure.service).await
@@ -205,7 +208,11 @@ impl Rollout<'_> {
         if !serving.is_empty() {
             message += &format!("\nserving now:\n  {}", serving.join("\n  "));
         }
-        Failure::failed(message).hint(format!("`narun logs {} --tail 20` shows its output", failure.service))
+        let spec = report::specs(self.revised).find(|spec| spec.name.as_str() == failure.service);
+        let advice =
+            spec.and_then(|spec| advice::for_failure(&spec, node.as_deref(), &format!("{}\n{lines}", failure.reason)));
+        let hint = advice.unwrap_or_else(|| format!("`narun logs {} --tail 20` shows its output", failure.service));
+        Failure::failed(message).hint(hint)
     }
 
     fn outcome_text(&self, outcome: &AppOutcome, rollback: Option<&(App, bool)>) -> String {

@@ -4,6 +4,8 @@ mod bucket;
 mod cluster;
 mod configuration;
 pub(crate) mod export;
+#[cfg(node)]
+mod extract;
 pub(crate) mod import;
 pub(crate) mod target;
 
@@ -15,13 +17,13 @@ use serde_json::json;
 use narun_client::wire;
 use narun_client::wire::targets::BackupSchedule;
 use narun_core::layout::Layout;
-use narun_node::backup::{copy_stopped, ended_membership, restore};
 
 use crate::backups::cluster::{Rebuild, back_up};
 use crate::backups::target::schedule;
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
+use crate::local::node::{copy_stopped, ended_membership, restore};
 
 /// Back up the cluster to a bucket, or this host's node to a directory
 ///
@@ -93,8 +95,9 @@ impl Backup {
             };
         }
         let to = std::path::absolute(self.to.unwrap_or_default()).map_err(Failure::failed)?;
-        let answer = match connection.client()?.backup(&wire::Backup { to: to.clone() }).await {
-            Err(error) if error.is_absent() && connection.api_variable().is_none() => {
+        let client = connection.client()?;
+        let answer = match client.backup(&wire::Backup { to: to.clone() }).await {
+            Err(error) if error.is_absent() && client.socket().is_some() && connection.api_variable().is_none() => {
                 let dir = connection.data_dir()?;
                 let binaries = copy_stopped(&dir, &to).await.map_err(Failure::failed)?;
                 if let Some(gone) = ended_membership(&dir) {
@@ -104,7 +107,7 @@ impl Backup {
             }
             answered => {
                 let answer = answered?;
-                let blobs = connection.client()?.stored_blobs().await.unwrap_or_default();
+                let blobs = client.stored_blobs().await.unwrap_or_default();
                 let kept = blobs.iter().filter(|blob| !blob.kept_for.is_empty());
                 let binaries = Layout::new(&answer.to).binaries();
                 let mut files = kept.map(|blob| binaries.join(blob.digest.trim_start_matches("blake3:")));

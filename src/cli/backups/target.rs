@@ -9,7 +9,7 @@ use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::targets::{self as wire, BackupSchedule, NewBackupTarget, StoredSnapshot, TargetPruned};
 
-use super::bucket::{Access, Extract};
+use super::bucket::Access;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::escape::one_line;
@@ -93,7 +93,8 @@ pub(crate) enum BackupTarget {
         #[arg(long = "for", value_name = "NAMES", value_delimiter = ',', required = true)]
         users: Vec<String>,
     },
-    Extract(Extract),
+    #[cfg(node)]
+    Extract(super::extract::Extract),
     /// Remove a target from the cluster
     ///
     /// The bucket keeps its content. JSON keys: name, existed.
@@ -153,6 +154,7 @@ impl BackupTarget {
                 let users = if target.users.is_empty() { "all names".to_owned() } else { target.users.join(", ") };
                 output.answer(&target, || format!("tokens may use the target `{name}` for {users}\n"))
             }
+            #[cfg(node)]
             Self::Extract(extract) => extract.run(output).await,
             Self::Delete { name, force } => {
                 let answer = client()?.delete_backup_target(&name, force).await?;

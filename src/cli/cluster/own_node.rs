@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal};
 
 use narun_client::Client;
 use narun_core::layout::Layout;
-use narun_exec::keeper;
 
 use crate::connection::{Connection, TIMEOUT_DEFAULT};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::note;
+use crate::local::node::keeper_lives;
 
 /// Checks a node that only `NARUN_API` selects. Fails if the command could also mean a node of this host. Otherwise it
 /// names the node, and asks on a terminal if `may_ask` is set.
@@ -34,7 +34,7 @@ pub(super) async fn check_target(
             return Ok(());
         }
         // A default directory may be left from an experiment, so it counts only while something runs there.
-        if own.is_some() || keeper::lives(&dir) || (connection.names_data_dir() && layout.identity().exists()) {
+        if own.is_some() || keeper_lives(&dir) || (connection.names_data_dir() && layout.identity().exists()) {
             let dir = dir.display();
             return Err(Failure::usage(format!(
                 "nothing was done: NARUN_API selects {described}, but this host's node is in `{dir}`"

@@ -9,7 +9,7 @@ use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::{NodeStatus, Operation};
 use narun_client::wire::upgrade::NodeOrdered;
 use narun_client::{Client, ClientError};
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 
 use super::drain::{Deadline, emptied, handed_over};
 use crate::connection::Connection;

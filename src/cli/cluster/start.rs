@@ -15,9 +15,9 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt, registry};
 
-use narun_blobs::limits::{Limit, Limits};
+use narun_blobs_core::limits::{Limit, Limits};
 use narun_core::cidr::Cidr;
-use narun_core::ids::{NAME_LEN_MAX, NodeName};
+use narun_core::ids::NodeName;
 use narun_core::shell_error::ShellError;
 use narun_crdt::node_settings::is_address;
 use narun_crdt::ticket::{PREFIX as TICKET_PREFIX, Ticket};
@@ -28,7 +28,9 @@ use narun_node::host;
 use narun_node::own_log::OwnLog;
 use narun_spec::{NodeFile, SLOTS_MAX, check_label};
 
-use super::ingress::Ingress;
+use super::host_name::name_of_host;
+use super::ingress::address_or_off;
+use super::start_traffic::Ingress;
 use crate::connection::Connection;
 use crate::console::confirm::ask;
 use crate::console::failure::Failure;
@@ -366,15 +368,7 @@ fn limit(
 }
 
 pub(super) fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {
-    if text.eq_ignore_ascii_case("off") {
-        return Ok(Dns::Off);
-    }
-    let example = if option.contains("dns") { "127.0.0.1:5300" } else { "0.0.0.0:8080" };
-    text.parse().map(Dns::At).map_err(|_| {
-        Failure::usage(format!(
-            "`{option}`: invalid address `{text}`: expected an IP address and port, such as `{example}`, or `off`"
-        ))
-    })
+    Ok(address_or_off(option, text)?.map_or(Dns::Off, Dns::At))
 }
 
 /// Makes a path absolute, because the node stores it and may later start in another directory.
@@ -423,20 +417,11 @@ fn parse_config(file: &Path, text: &str) -> Result<NodeFile, Failure> {
     })
 }
 
-/// Derives a node name from the host name: the part before the first dot, in lower case, with `-` for invalid
-/// characters.
 fn host_name() -> Result<NodeName, Failure> {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     name_of_host(&host).ok_or_else(|| {
         Failure::usage(format!("the host name `{host}` is not a valid node name")).hint("choose a name with `--name`")
     })
-}
-
-fn name_of_host(host: &str) -> Option<NodeName> {
-    let first = host.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let fit = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };
-    let name: String = first.chars().map(fit).take(NAME_LEN_MAX).collect();
-    NodeName::new(name.trim_matches(['-', '_'])).ok()
 }
 
 /// Reports that the node is ready. The join command goes to standard output, the rest to standard error.
@@ -449,6 +434,10 @@ fn announce(ready: &Ready) {
         note(format!("starting the ingress at {}", ingress.into_iter().flatten().collect::<Vec<_>>().join(" and ")));
     }
     match origin {
+        // A journal is kept for long, and more users can read it than may add a node.
+        Origin::Founded(_) if service_manager::logs_standard_output() => {
+            note("created a new cluster; `narun ticket create` lets another host join it");
+        }
         Origin::Founded(ticket) => {
             note("created a new cluster; to join it from another host, run:");
             let mut output = crate::console::output::Output::standard();
@@ -544,22 +533,6 @@ mod tests {
 
     fn read_config(file: &Path) -> Result<NodeFile, Failure> {
         parse_config(file, &config_text(file)?)
-    }
-
-    #[test]
-    fn a_host_names_its_node() {
-        for (host, name) in [
-            ("vm", Some("vm")),
-            ("Web-01.example.org", Some("web-01")),
-            ("höst", Some("h-st")),
-            ("-x-", Some("x")),
-            ("", None),
-            ("...", None),
-            ("local", None),
-        ] {
-            assert_eq!(name_of_host(host).map(|name| name.to_string()).as_deref(), name, "{host}");
-        }
-        assert_eq!(name_of_host(&"x".repeat(300)).unwrap().as_str().len(), NAME_LEN_MAX);
     }
 
     #[test]

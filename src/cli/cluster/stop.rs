@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use narun_client::Client;
 use narun_client::wire::Status;
 use narun_client::wire::states::ServiceMode;
-use narun_exec::keeper;
 
 use super::last_snapshots;
 use super::own_node::check_target;
@@ -18,6 +17,7 @@ use crate::connection::{Connection, node_pid};
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
+use crate::local::node::{end_keeper, keeper_lives};
 
 /// The default timeout: the default drain (30 s) and stop grace period (10 s), plus a margin for a slow disk.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(60);
@@ -92,13 +92,13 @@ fn lives(process: &Path) -> bool {
 /// are none.
 async fn left_running(connection: &Connection, within: Duration) -> Result<bool, Failure> {
     let dir = connection.data_dir()?;
-    if !connection.selects_data_dir() || !keeper::lives(&dir) {
+    if !connection.selects_data_dir() || !keeper_lives(&dir) {
         return Ok(false);
     }
-    keeper::end(&dir).map_err(Failure::failed)?;
+    end_keeper(&dir).map_err(Failure::failed)?;
     let begun = Instant::now();
     let (deadline, mut has_told) = (begun + within, false);
-    while keeper::lives(&dir) {
+    while keeper_lives(&dir) {
         tell_if_slow(begun, &mut has_told);
         if Instant::now() >= deadline {
             let waited = words::span(within);

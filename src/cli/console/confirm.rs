@@ -11,6 +11,7 @@ pub(crate) fn confirmed(question: &str, given: bool) -> Result<bool, Failure> {
     if given {
         return Ok(true);
     }
+    super::target::announce();
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return Err(Failure::failed(format!(

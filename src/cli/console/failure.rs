@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use narun_client::ClientError;
 
 use super::output::plain;
+use crate::ssh::destination::SCHEME;
 
 /// The request was refused or failed.
 const EXIT_FAILED: u8 = 1;
@@ -105,6 +106,13 @@ impl From<ClientError> for Failure {
             ClientError::Untrusted { .. } => Self::failed(message).hint(
                 "was the token created in that cluster? a proxy needs a certificate that this host trusts (set SSL_CERT_FILE to trust others)",
             ),
+            ClientError::NoNode { place, cause } if place.starts_with(SCHEME) => {
+                let hint = match cause.kind() {
+                    std::io::ErrorKind::ConnectionRefused => "`systemctl status narun` on that host shows why",
+                    _ => "check that `ssh` logs in there, as root or as a user who may run `sudo`",
+                };
+                Self::Said { code: EXIT_NO_NODE, message, hint: Some(hint.to_owned()) }
+            }
             ClientError::NoNode { place, cause } if place.contains("://") => {
                 let hint = match cause.kind() {
                     std::io::ErrorKind::InvalidData => "does that address serve HTTPS?",
@@ -122,8 +130,10 @@ impl From<ClientError> for Failure {
                     std::io::ErrorKind::PermissionDenied => {
                         "the node belongs to another user; run as that user, or use sudo".to_owned()
                     }
-                    _ => "is it running? start this host's node with `narun start`, or select another with --data-dir or --api"
+                    _ if cfg!(node) => "is it running? start this host's node with `narun start`, select a cluster with \
+                        `narun context use`, or create one with `narun setup`"
                         .to_owned(),
+                    _ => "select a cluster with `narun context add`, or create one with `narun setup`".to_owned(),
                 };
                 Self::Said { code: EXIT_NO_NODE, message, hint: Some(hint) }
             }

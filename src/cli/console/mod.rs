@@ -10,4 +10,5 @@ pub(crate) mod own_terminal;
 pub(crate) mod progress;
 pub(crate) mod screen_state;
 pub(crate) mod table;
+pub(crate) mod target;
 pub(crate) mod words;

@@ -10,7 +10,7 @@ use narun_core::time::Wall;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::view::View;
-use narun_ledger::run::{Run, RunStatus};
+use narun_ledger_core::run::{Run, RunStatus};
 
 use crate::console::failure::Failure;
 use crate::tests::{failure, run};

@@ -45,6 +45,9 @@ pub(crate) enum Cron {
     Pause(Pause),
     Resume(Resume),
     History(History),
+    /// Delete a schedule, like `narun service delete`
+    #[command(after_long_help = "Example:\n  narun cron delete nightly -y")]
+    Delete(crate::services::Delete),
 }
 
 /// Show the next due times of a schedule
@@ -140,6 +143,7 @@ impl Cron {
                 output.answer(&revised, || told(&revised, "resumed"))
             }
             Self::History(history) => history.run(connection, output).await,
+            Self::Delete(delete) => delete.run(connection, output).await,
         }
     }
 }

@@ -9,9 +9,10 @@ use narun_client::wire::apps::NewPartBuild;
 use narun_client::wire::jobs::Job;
 use narun_client::wire::releases::{Build, BuildOptions, NewBuild};
 use narun_client::wire::{Hidden, ImageRef};
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 use narun_spec::ServiceSpec;
 
+use crate::apps::advice::for_missing_command;
 use crate::console::attach::{self, AttachOptions, End};
 use crate::console::escape::one_line;
 use crate::console::failure::Failure;
@@ -20,6 +21,9 @@ use crate::console::words;
 
 /// A build that is still queued after this long is waiting for something.
 const EXPLAINED_AFTER: Duration = Duration::from_secs(3);
+
+/// The exit code of a shell that has not found a command.
+const EXIT_NOT_FOUND: i32 = 127;
 
 /// What a build gets besides its specification and its folder.
 #[derive(Default)]
@@ -97,13 +101,16 @@ async fn result(client: &Client, spec: &ServiceSpec, build: &Build) -> Result<Im
         build = client.build(&job_id).await?;
     }
     build.image.ok_or_else(|| {
+        let unfound = build.job.as_ref().filter(|job| job.exit_code == Some(EXIT_NOT_FOUND));
+        let hint = unfound.and_then(|job| for_missing_command(spec, job.node.as_deref()));
         let how = build.job.map(|job| match (job.error, job.exit_code, job.signal) {
             (Some(error), ..) => one_line(&error).to_string(),
             (_, Some(code), _) => format!("it exited with code {code}"),
             (_, _, Some(signal)) => format!("it was terminated by signal {signal}"),
             _ => format!("its job is {}", job.state),
         });
-        Failure::failed(format!("the build of {what} failed, and nothing was changed: {}", how.unwrap_or_default()))
+        let text = format!("the build of {what} failed, and nothing was changed: {}", how.unwrap_or_default());
+        hint.into_iter().fold(Failure::failed(text), Failure::hint)
     })
 }
 

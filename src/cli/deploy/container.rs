@@ -4,14 +4,14 @@ use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt};
 
-use narun_blobs::pipe::written_by;
 use narun_client::Client;
 use narun_client::wire::ImageRef;
 use narun_client::wire::containers::{Load, Pull, PullKind, StoredImage};
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_core::oci::Reference;
-use narun_engine::compat::Feature;
 use narun_spec::{RunMode, ServiceSpec};
+use narun_sys::pipe::written_by;
 
 use crate::console::failure::Failure;
 use crate::console::output::note;

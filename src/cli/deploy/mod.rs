@@ -26,10 +26,9 @@ use serde_json::json;
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{self, ImageRef};
 use narun_client::{Client, ClientError};
+use narun_core::feature::Feature;
 use narun_core::ids::{FileName, NodeName};
 use narun_describe::slots::{self, Slot};
-use narun_engine::compat::Feature;
-use narun_engine::services::programs::of_host;
 use narun_folders::archive::Modes;
 use narun_spec::app::check_tag;
 use narun_spec::inherit::{self, Given};
@@ -167,11 +166,11 @@ impl Deploy {
         // Read the file only once, because it may be a pipe.
         let text = self.config.as_deref().map(text_of).transpose()?;
         self.note_ignored();
+        self.no_arguments()?;
         let is_folder = Program::is_folder(&self.binaries);
         let has_image =
             self.image.is_some() || text.as_deref().is_some_and(|text| ServiceSpec::mentions(text, "image"));
         let mut spec = self.spec(text.as_deref(), (is_folder || has_image).then_some(UNTAGGED))?;
-        self.no_arguments()?;
         let has_command = spec.command.is_some() || spec.container.image.is_some();
         if let Some(folder) = self.binaries.iter().find(|path| path.is_dir()).filter(|_| !has_command) {
             let text = format!("`{}` is a directory, which needs a command to run in it", folder.display());
@@ -200,7 +199,7 @@ impl Deploy {
             let revisions: Vec<inherit::Revision> = history.iter().map(parsed_revision).collect();
             print_notes(&inherit::inherit(&mut spec, specified, &revisions));
         }
-        if self.binaries.is_empty() && spec.container.image.is_none() && of_host(&spec, &[]).is_none() {
+        if self.binaries.is_empty() && spec.container.image.is_none() && spec.absolute_command().is_none() {
             let text = format!("no binary was given for `{}`", spec.name);
             let hint = match spec.needs_folder() {
                 true => {
@@ -353,6 +352,13 @@ impl Deploy {
 
     /// Rejects program arguments that were passed as binaries, for example after `--`.
     fn no_arguments(&self) -> Result<(), Failure> {
+        let is_image = |text: &&str| {
+            text.contains(':') && !Path::new(text).exists() && text.parse::<narun_core::oci::Reference>().is_ok()
+        };
+        if let Some(image) = self.binaries.iter().filter_map(|path| path.to_str()).find(is_image) {
+            return Err(Failure::failed(format!("there is no file `{image}`"))
+                .hint(format!("deploy a container image with `--image {image}`")));
+        }
         let is_argument = |path: &PathBuf| path.as_os_str().as_encoded_bytes().starts_with(b"-") && !path.exists();
         let Some(first) = self.binaries.iter().position(is_argument) else { return Ok(()) };
         let args: Vec<_> = self.binaries[first..].iter().map(|path| format!("--arg {}", path.display())).collect();
@@ -399,7 +405,7 @@ pub(crate) async fn has_deploy_rules(client: &Client) -> Result<bool, ClientErro
 
 /// Whether the setting `compat.release` is `0.12`. False if the node lacks it or the token may not read it.
 pub(crate) async fn follows_0_12(client: &Client) -> bool {
-    let setting = client.setting(narun_engine::settings::Setting::CompatRelease.name()).await;
+    let setting = client.setting("compat.release").await;
     setting.ok().and_then(|setting| setting.cluster?.value).is_some_and(|value| value == "0.12")
 }
 

@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 
-use narun_blobs::frames::frame;
-use narun_blobs::limits::BLOB_LEN_MAX;
-use narun_blobs::manifest::{Builder, Manifest, PIECE_LEN_MIN};
-use narun_blobs::pipe::written_by;
-use narun_blobs::swarm::Portion;
+use narun_blobs_core::limits::BLOB_LEN_MAX;
+use narun_blobs_core::manifest::{Builder, Manifest, PIECE_LEN_MIN};
+use narun_blobs_core::swarm::{Portion, frame};
 use narun_client::wire::stores::Upload;
 use narun_client::{Client, ClientError, Content};
 use narun_core::ids::BlobHash;
 use narun_core::permanent;
 use narun_core::shell_error::ShellError;
+use narun_sys::pipe::written_by;
 
 use crate::console::failure::Failure;
 use crate::console::output::note;

@@ -35,8 +35,14 @@ pub(crate) struct Check {
 
 /// Print the JSON schema of specification files, for editors
 #[derive(Args, Debug)]
-#[command(after_long_help = "Example:\n  narun spec schema > narun.schema.json")]
-pub(crate) struct Schema {}
+#[command(
+    after_long_help = "Examples:\n  narun spec schema > service.schema.json\n  narun spec schema --app > narun.schema.json"
+)]
+pub(crate) struct Schema {
+    /// Print the schema of `narun.yaml` instead
+    #[arg(long)]
+    app: bool,
+}
 
 impl Spec {
     pub(crate) fn run(self, output: &mut Output) -> Result<(), Failure> {
@@ -65,7 +71,8 @@ impl Spec {
                 output
                     .answer(&value, || format!("{} is a valid specification of {kind} `{}`\n", shown(&file), spec.name))
             }
-            Self::Schema(Schema {}) => output.value(&narun_spec::json_schema()),
+            Self::Schema(Schema { app: false }) => output.value(&narun_spec::json_schema()),
+            Self::Schema(Schema { app: true }) => output.value(&narun_spec::app::json_schema()),
         }
     }
 }

@@ -12,8 +12,8 @@ use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use narun_client::{Client, ClientError};
+use narun_core::feature::Feature;
 use narun_core::ids::BlobHash;
-use narun_engine::compat::Feature;
 use narun_folders::archive::{self, Links, Modes};
 
 use super::selection::{Exclusions, Selection, is_env_file, tell};

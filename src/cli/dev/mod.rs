@@ -25,9 +25,10 @@ const INGRESS_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::ne
 
 /// Run a throw-away cluster on this host, and deploy a folder whenever it changes
 ///
-/// Starts three nodes in a temporary directory, opens the web UI, and runs `narun up` for the folder. A change to a
-/// file that `.narunignore` does not exclude deploys the app again. The nodes listen only on loopback. Ctrl-C stops the
-/// nodes and their instances, and deletes all their data.
+/// Starts three nodes in a temporary directory, opens the web UI, runs `narun up` for the folder, and follows its logs.
+/// The app's main site is served at the printed address, and each other host at HOST.localhost. A change to a file that
+/// `.narunignore` does not exclude deploys the app again. The nodes listen only on loopback. Ctrl-C stops the nodes and
+/// their instances, and deletes all their data.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun dev\n  narun dev examples/shop --nodes 1 --ingress 127.0.0.1:3000")]
 pub(crate) struct Dev {
@@ -78,9 +79,10 @@ impl Dev {
         let mut ui = nodes.command(1, &["ui"]);
         // Both commands report their own failures, and the cluster is still useful then.
         ui.args(self.no_open.then_some("--no-open")).status().await.map_err(Failure::failed)?;
+        let _logs = nodes.command(1, &["logs", "--follow"]).spawn().map_err(Failure::failed)?;
         let mut watch = Watch::new(folder).await;
         loop {
-            let mut up = nodes.command(1, &["up", "--yes", "--no-tls", "--relax-limits"]);
+            let mut up = nodes.command(1, &["up", "--yes", "--for-dev"]);
             // A change also ends the wait for a revision that does not become ready.
             let deployed = tokio::select! {
                 status = up.arg(folder).status() => Some(status.map_err(Failure::failed)?),

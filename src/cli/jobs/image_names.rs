@@ -2,8 +2,8 @@
 
 use narun_client::wire::{Image, ImageRef};
 use narun_core::platform::Platform;
+use narun_core::stored_program::{self, DIGEST, StoredProgram};
 use narun_describe::images::image_ref;
-use narun_engine::blobs::names::{self, DIGEST, StoredProgram};
 
 /// Resolves a name to a program's images for all platforms, by the same rule as for a workflow step.
 pub(super) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
@@ -23,7 +23,7 @@ pub(super) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, Str
         };
         Some(StoredProgram { image, object_name, used_by, modified })
     };
-    let found = names::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name);
+    let found = stored_program::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name);
     let found = found.map_err(|error| container.unwrap_or(error.message))?;
     Ok(found.iter().map(image_ref).collect())
 }

@@ -15,8 +15,8 @@ use narun_client::wire::jobs::{NewJob, Submitted};
 use narun_core::ids::{BlobHash, NAME_LEN_MAX};
 use narun_core::oci::Reference;
 use narun_core::platform::Platform;
+use narun_core::stored_program::NOT_STORED;
 use narun_core::terminal::Size;
-use narun_engine::blobs::names::NOT_STORED;
 use narun_folders::archive::Modes;
 use narun_spec::ServiceSpec;
 

@@ -5,8 +5,8 @@ use serde_json::json;
 
 use narun_client::Client;
 use narun_client::wire::Label;
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
-use narun_engine::compat::Feature;
 use narun_spec::queue_labels;
 
 use crate::console::failure::Failure;

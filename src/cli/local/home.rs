@@ -18,6 +18,12 @@ pub(crate) fn expanded(path: PathBuf) -> PathBuf {
     }
 }
 
+/// A directory of the XDG Base Directory Specification: its variable, or else its default below `HOME`.
+pub(crate) fn base_dir(variable: &str, default: &str) -> Option<PathBuf> {
+    let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    absolute(variable).or_else(|| Some(absolute("HOME")?.join(default)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -135,7 +135,10 @@ impl Secret {
                 }
                 output.answer(&secrets, || text(&secrets))
             }
-            Self::Delete(delete) => delete.run(&client, output).await,
+            Self::Delete(delete) => {
+                connection.check_broker()?;
+                delete.run(&client, output).await
+            }
             Self::Rotate(rotate) => rotate.run(&client, output).await,
         }
     }
@@ -143,6 +146,11 @@ impl Secret {
 
 impl Set {
     async fn run(mut self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        if let Some((name, _)) = self.name.split_once('=') {
+            return Err(Failure::usage("the name of a secret cannot have `=`").hint(format!(
+                "`narun secret set {name}` prompts for the value; `narun secret import FILE` reads lines of NAME=VALUE"
+            )));
+        }
         if self.master_key.is_some() {
             note("note: `--master-key` is ignored: each node has its own key");
         }

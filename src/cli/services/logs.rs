@@ -11,9 +11,9 @@ use futures::{FutureExt, StreamExt};
 use narun_client::Client;
 use narun_client::wire::{self, LogEvent, LogLine};
 use narun_core::ids::{ServiceName, job_digits};
+use narun_core::logs::{TAIL_MAX, parse_instance};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_core::reason::Reason;
-use narun_node::logs::{TAIL_MAX, parse_instance};
 
 use crate::connection::Connection;
 use crate::console::escape::{self, log_line};

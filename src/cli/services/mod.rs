@@ -253,12 +253,19 @@ impl Service {
             Self::Endpoints(Endpoints { service }) => {
                 let endpoints = client.endpoints(&service).await?;
                 if endpoints.is_empty() {
-                    note("no ready instance has a port: declare ports with `ports` in the specification");
+                    let history = client.history(&service).await.unwrap_or_default();
+                    let current =
+                        history.iter().find(|it| it.status == narun_client::wire::states::RevisionStatus::Current);
+                    let spec = current.and_then(|it| narun_spec::ServiceSpec::from_yaml(&it.spec).ok());
+                    match spec.is_some_and(|spec| spec.ports.is_empty() && spec.sockets.is_empty()) {
+                        true => note("the service has no port: declare one with `ports` in the specification"),
+                        false => note(format!("no instance is ready; `narun why {service}` shows the cause")),
+                    }
                 }
                 output.answer(&endpoints, || text::endpoints(&endpoints))
             }
             Self::Maintenance(maintenance) => maintenance.run(&client, output).await,
-            Self::Delete(delete) => delete.run(&client, output).await,
+            Self::Delete(delete) => delete.run(connection, output).await,
             Self::Restore(Restore { name, revision, wait }) => {
                 let revised = client.restore_service(&name, Restoration { revision }).await?;
                 finish(connection, &client, output, &revised, wait, "restored").await
@@ -377,7 +384,9 @@ async fn finish(
 }
 
 impl Delete {
-    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        connection.check_broker()?;
+        let client = &connection.client()?;
         let service = &self.service;
         let wanted = ImpactWanted::new(Operation::DeleteService, service);
         if self.dry_run {

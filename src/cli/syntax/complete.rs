@@ -2,22 +2,27 @@
 
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, Args, Command, CommandFactory};
+use clap::{Arg, ArgAction, Args, Command};
 
-use narun_client::Client;
 use narun_client::wire::states::ServiceMode;
 
-use crate::Cli;
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
+use crate::contexts::store::Contexts;
 
 /// Completion is interactive, so a slower node is ignored.
 const NAMES_WITHIN: Duration = Duration::from_millis(500);
 
+/// The additional time for a login over SSH.
+const LOGIN_WITHIN: Duration = Duration::from_secs(1);
+
 /// Print completion candidates (called by the `narun completion` scripts)
 #[derive(Args, Debug)]
 pub(crate) struct Complete {
+    /// Only exit with 0 if the last word may be a file
+    #[arg(long)]
+    is_file: bool,
     /// The words after `narun`; the last word is incomplete
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
@@ -26,6 +31,7 @@ pub(crate) struct Complete {
 /// Kinds of names that must be fetched from a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Names {
+    Contexts,
     Apps,
     Services,
     /// Services that are schedules.
@@ -49,14 +55,17 @@ struct Candidates {
 
 impl Complete {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let mut command = Cli::command();
+        let mut command = super::help::command();
         command.build();
         let last = self.words.last().map_or("", String::as_str);
         let Candidates { mut words, names } = candidates(&command, &self.words);
+        if self.is_file {
+            return if words.is_empty() && names.is_none() { Ok(()) } else { Err(Failure::Ended(1)) };
+        }
         if let Some(names) = names {
-            let client = connection.client()?.within(NAMES_WITHIN);
             // Ignore errors: completion must stay silent when no node is reachable.
-            words.extend(ask(&client, names).await.unwrap_or_default());
+            let found = tokio::time::timeout(LOGIN_WITHIN + NAMES_WITHIN, ask(&connection.silent(), names)).await;
+            words.extend(found.into_iter().flatten().flatten());
         }
         words.retain(|word| word.starts_with(last));
         words.sort();
@@ -68,8 +77,13 @@ impl Complete {
     }
 }
 
-async fn ask(client: &Client, names: Names) -> Result<Vec<String>, Failure> {
+async fn ask(connection: &Connection, names: Names) -> Result<Vec<String>, Failure> {
+    if names == Names::Contexts {
+        return Ok(Contexts::read()?.contexts.into_keys().collect());
+    }
+    let client = connection.client()?.within(NAMES_WITHIN);
     Ok(match names {
+        Names::Contexts => unreachable!("they are not in a cluster"),
         Names::Apps => client.apps().await?.into_iter().map(|app| app.app).collect(),
         Names::Services => client.services().await?.into_iter().map(|service| service.service).collect(),
         Names::Crons => {
@@ -157,6 +171,7 @@ fn values(command: &Command, arg: &Arg) -> Candidates {
     let words: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     let names = match (command.get_name(), arg.get_id().as_str()) {
         (_, "service" | "app") => Some(Names::Services),
+        (_, "context" | "context_name") => Some(Names::Contexts),
         (_, "app_name") => Some(Names::Apps),
         (_, "cron") => Some(Names::Crons),
         (_, "node") => Some(Names::Nodes),
@@ -176,7 +191,7 @@ mod tests {
     use super::*;
 
     fn at(line: &str) -> Candidates {
-        let mut command = Cli::command();
+        let mut command = crate::syntax::help::command();
         command.build();
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
         candidates(&command, &words)

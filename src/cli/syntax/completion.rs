@@ -71,7 +71,12 @@ else
 fi
 "#;
 
-const FISH: &str = r#"complete -c narun -a '(narun complete -- (commandline -opc)[2..-1] (commandline -ct) 2>/dev/null)'
+const FISH: &str = r#"function __narun_complete
+    set -l word (commandline -ct)
+    narun complete $argv -- (commandline -opc)[2..-1] "$word" 2>/dev/null
+end
+complete -c narun -f -a '(__narun_complete)'
+complete -c narun -F -n '__narun_complete --is-file'
 "#;
 
 const POWERSHELL: &str = r#"Register-ArgumentCompleter -Native -CommandName narun -ScriptBlock {

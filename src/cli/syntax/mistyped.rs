@@ -8,12 +8,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use narun_spec::ServiceSpec;
 
 use crate::console::failure::Failure;
+use crate::local::node::CLIENT_ONLY;
 
 /// Options that other tools use for a specification file.
 const FILE_OPTIONS: [&str; 3] = ["-f", "--file", "--filename"];
 
 /// Commands of other tools and their narun equivalents.
-const OTHER_WORDS: [(&[&str], &str); 14] = [
+const OTHER_WORDS: [(&[&str], &str); 16] = [
     (&["ps", "ls", "list", "get", "services", "top"], "service list"),
     (&["rm", "delete", "purge"], "service delete NAME"),
     (&["describe", "inspect", "show", "info"], "service info NAME"),
@@ -22,13 +23,18 @@ const OTHER_WORDS: [(&[&str], &str); 14] = [
     (&["scale"], "service scale NAME N"),
     (&["enable"], "service start NAME"),
     (&["disable"], "service stop NAME"),
-    (&["run", "apply", "up", "create"], "deploy"),
+    (&["run", "apply", "create"], "deploy"),
+    (&["login", "use", "contexts"], "context"),
+    (&["install", "bootstrap"], "setup USER@HOST"),
     (&["nodes", "members"], "node list"),
     (&["drain"], "node drain NAME"),
     (&["uncordon"], "node uncordon NAME"),
     (&["images"], "image list"),
     (&["version"], "--version"),
 ];
+
+/// The commands that a client lacks.
+const OF_NODES: [&str; 7] = ["start", "join", "dev", "ledger", "compat", "run-local", "extract"];
 
 /// Extensions of specification files.
 const SPEC_ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
@@ -44,7 +50,18 @@ pub(crate) fn explained(root: &Command, error: clap::Error, words: &[OsString]) 
         ErrorKind::UnknownArgument if is_deploy => {
             text(ContextKind::InvalidArg).map(|option| option_of_deploy(option, text(ContextKind::SuggestedArg)))
         }
-        ErrorKind::MissingRequiredArgument if is_deploy => specification_among(words),
+        ErrorKind::MissingRequiredArgument if is_deploy => specification_among(words).or_else(|| lone_argument(words)),
+        ErrorKind::UnknownArgument => {
+            text(ContextKind::InvalidArg).and_then(|word| service_of_node_command(words, word))
+        }
+        ErrorKind::InvalidSubcommand
+            if !cfg!(node) && text(ContextKind::InvalidSubcommand).is_some_and(|it| OF_NODES.contains(&it)) =>
+        {
+            Some(
+                Failure::usage(format!("this command runs only on Linux hosts: {CLIENT_ONLY}"))
+                    .hint("`narun setup USER@HOST` installs a node on a server"),
+            )
+        }
         ErrorKind::InvalidSubcommand => text(ContextKind::InvalidSubcommand)
             .filter(|word| is_first(root, words, word))
             .map(|word| another_command(root, word)),
@@ -60,6 +77,10 @@ fn option_of_deploy(option: &str, meant: Option<&str>) -> Failure {
     let hint = match meant {
         _ if FILE_OPTIONS.contains(&option) => "pass a specification file with `--config`".to_owned(),
         _ if option == "-e" => "set environment variables with `--env NAME=VALUE`".to_owned(),
+        _ if ["--port", "--ports", "-p", "--publish", "--expose"].contains(&option) => {
+            "declare `ports` in a specification file (`--config`), and `routes` for a domain; `narun init` writes both"
+                .to_owned()
+        }
         _ if is_field => {
             format!("that is a field of specification files (`--config`); `--arg {option}` passes it to the program")
         }
@@ -75,6 +96,30 @@ fn specification_among(words: &[OsString]) -> Option<Failure> {
     let file = words.iter().filter_map(|word| word.to_str()).find(is_spec)?;
     let hint = format!("pass a specification file with `--config`: `narun deploy --config {file} BINARY`");
     Some(Failure::usage(format!("`{file}` is not a program")).hint(hint))
+}
+
+/// Explains `narun deploy` without arguments, or with only the name of an image.
+fn lone_argument(words: &[OsString]) -> Option<Failure> {
+    let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).skip_while(|word| *word != "deploy").collect();
+    let hint = match words[1..] {
+        [] | ["."] => {
+            "`narun up` deploys the app in this folder; `narun deploy --help` has examples for one service".to_owned()
+        }
+        [image] if image.contains(':') => {
+            format!("for a container image, run `narun deploy --name NAME --image {image}`")
+        }
+        _ => return None,
+    };
+    Some(Failure::usage("`narun deploy` needs `--name` and a program, or `--config`").hint(hint))
+}
+
+/// Explains `narun stop web`, which must not stop the node.
+fn service_of_node_command(words: &[OsString], word: &str) -> Option<Failure> {
+    let command = words.get(1)?.to_str().filter(|it| ["stop", "start"].contains(it) && !word.starts_with('-'))?;
+    Some(
+        Failure::usage(format!("`narun {command}` acts on this host's node, and takes no name"))
+            .hint(format!("did you mean `narun service {command} {word}`?")),
+    )
 }
 
 /// Whether `word` is in the position of a top-level command, not of a subcommand as in `service nonsense`.
@@ -131,6 +176,11 @@ mod tests {
             ("narun restart web", "did you mean `narun service restart NAME`?"),
             ("narun drain n1", "did you mean `narun node drain NAME`?"),
             ("narun history web", "`narun service history` or `narun cron history`"),
+            ("narun deploy", "`narun up`"),
+            ("narun deploy nginx:latest", "--image nginx:latest`"),
+            ("narun deploy --name web --port 80 ./web", "`ports`"),
+            ("narun stop web", "`narun service stop web`"),
+            ("narun login", "`narun context`"),
             ("narun top", "did you mean `narun service list`?"),
             ("narun stauts", "did you mean `narun status`?"),
             ("narun nonsense", "`narun help` lists the commands"),

@@ -3,5 +3,6 @@
 pub(crate) mod complete;
 pub(crate) mod completion;
 pub(crate) mod dashes;
+pub(crate) mod help;
 pub(crate) mod man;
 pub(crate) mod mistyped;

@@ -16,7 +16,7 @@ use narun_client::wire::transfers::{
     SnapshotFile, SnapshotFilesWanted, Transfer, TransferredVolume, VolumeFilesWanted, VolumeRestore,
 };
 use narun_folders::beneath::Folder;
-use narun_node::volume_copy::consume;
+use narun_sys::pipe::consume;
 
 use super::{finished, instance_named};
 use crate::connection::Connection;
@@ -169,19 +169,18 @@ impl Restore {
         for snapshot in snapshots {
             announce(snapshot);
             let (volume, path) = (Some(snapshot.volume.clone()), self.path.clone().unwrap_or_default());
-            let wanted = SnapshotFilesWanted { volume, path, format: Some(SnapshotFormat::Narun) };
+            let wanted = SnapshotFilesWanted { volume, path, format: Some(FORMAT) };
             let content = client.snapshot_content(&snapshot.id, &wanted).await?;
             let folder =
                 if snapshots.len() > 1 { to.join(inside(&snapshot.volume).map_err(failed)?) } else { to.to_owned() };
-            let receive = move |source: &mut dyn io::Read| {
+            let unpack = move |source: &mut dyn io::Read| {
                 fs::create_dir_all(&folder)?;
-                let top = Folder::open(&fs::canonicalize(&folder)?)?;
-                narun_snapshots::receive(source, &top, &Default::default()).map_err(io::Error::other)
+                receive(source, &Folder::open(&fs::canonicalize(&folder)?)?, &wanted.path)
             };
             let (content, progress) = with_progress(&snapshot.volume, content);
-            let received = consume(content, receive).await;
+            let received = consume(content, unpack).await;
             progress.done();
-            files += received.map_err(failed)?.files;
+            files += received.map_err(failed)?;
         }
         Ok(files)
     }
@@ -208,6 +207,22 @@ impl Restore {
         };
         Ok(client.put_volume_files(instance, &to, Box::pin(futures::stream::empty())).await?.files)
     }
+}
+
+/// How a snapshot is downloaded. A client lacks the code for holes, owners and extended attributes.
+const FORMAT: SnapshotFormat = if cfg!(node) { SnapshotFormat::Narun } else { SnapshotFormat::Tar };
+
+/// Creates the files of a download of `path`, and returns their number.
+#[cfg(node)]
+fn receive(source: &mut dyn io::Read, top: &Folder, _path: &str) -> io::Result<u64> {
+    narun_snapshots::receive(source, top, &Default::default()).map(|totals| totals.files).map_err(io::Error::other)
+}
+
+/// Creates the files of a download of `path`, and returns their number.
+#[cfg(not(node))]
+fn receive(source: &mut dyn io::Read, top: &Folder, path: &str) -> io::Result<u64> {
+    let above = inside(path)?.parent().unwrap_or(Path::new("")).join("./");
+    narun_folders::exchange::unpack(source, top, &above, Default::default())
 }
 
 fn inside(path: &str) -> io::Result<PathBuf> {

@@ -10,7 +10,7 @@ use narun_client::Client;
 use narun_client::wire::transfers::{FilesCopied, VolumeFilesWanted};
 use narun_folders::beneath::Folder;
 use narun_folders::exchange::{Unpack, pack, unpack};
-use narun_node::volume_copy::{Pieces, consume, produce};
+use narun_sys::pipe::{Pieces, consume, written_by};
 
 use crate::console::failure::Failure;
 use crate::console::output::Output;
@@ -88,7 +88,7 @@ impl Cp {
             let failed = |error: io::Error| Failure::failed(format!("cannot read `{source}`: {error}"));
             fs::symlink_metadata(&source).map_err(failed)?;
             let (top, name) = local(&source, source.ends_with("/.")).map_err(failed)?;
-            let (archive, progress) = with_progress(&source, produce(move |sink| pack(&top, &name, sink)));
+            let (archive, progress) = with_progress(&source, written_by(move |sink| pack(&top, &name, sink)));
             let copied = client.put_volume_files(&instance, &wanted, archive).await;
             progress.done();
             copied?

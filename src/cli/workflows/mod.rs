@@ -1,7 +1,9 @@
 //! `narun workflow`. Wiring; `text` formats workflow runs, and `run_local` runs a file without a cluster.
 
 pub(crate) mod download;
+#[cfg(node)]
 pub(crate) mod faults;
+#[cfg(node)]
 mod run_local;
 pub(crate) mod text;
 
@@ -32,6 +34,7 @@ use crate::local::input_file::shown;
 use download::Download;
 use narun_client::wire::impact::ImpactWanted;
 use narun_client::wire::states::Operation;
+#[cfg(node)]
 use run_local::{DryRunOptions, Local};
 use text::{drawing, progress};
 
@@ -66,6 +69,7 @@ pub(crate) enum Workflow {
     Resume(Resume),
     Delete(Delete),
     #[command(name = "run-local")]
+    #[cfg(node)]
     RunLocal(Local),
     Schema(Schema),
 }
@@ -118,6 +122,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "TEXT")]
     request_id: Option<String>,
     #[command(flatten)]
+    #[cfg(node)]
     dry_run_options: DryRunOptions,
 }
 
@@ -296,12 +301,17 @@ pub(crate) fn of_file(file: &std::path::Path) -> Result<(workflow::Workflow, Str
 impl Workflow {
     /// Whether the command runs without a node.
     pub(crate) fn is_local(&self) -> bool {
-        matches!(self, Self::RunLocal(_) | Self::Schema(_))
+        match self {
+            #[cfg(node)]
+            Self::RunLocal(_) => true,
+            other => matches!(other, Self::Schema(_)),
+        }
     }
 
     /// Runs a command that needs no node.
     pub(crate) fn run_local(self, output: &mut Output) -> Result<(), Failure> {
         match self {
+            #[cfg(node)]
             Self::RunLocal(local) => local.run(output),
             _ => output.value(&workflow::workflow_schema()),
         }
@@ -351,7 +361,9 @@ impl Workflow {
                 }
                 output.answer(&deleted, String::new)
             }
-            Self::RunLocal(_) | Self::Schema(_) => unreachable!("handled in `run_local`"),
+            #[cfg(node)]
+            Self::RunLocal(_) => unreachable!("handled in `run_local`"),
+            Self::Schema(_) => unreachable!("handled in `run_local`"),
         }
     }
 }
@@ -361,7 +373,7 @@ impl Deploy {
         let file = self.config.or(self.file).unwrap_or_default();
         let (parsed, spec) = of_file(&file)?;
         let mut images = Vec::new();
-        for reference in narun_engine::blobs::containers::of_steps(&parsed) {
+        for reference in parsed.container_images() {
             let user = (&parsed.name.to_service_name(), narun_client::wire::containers::PullKind::Workflow);
             images.extend(crate::deploy::container::pull_for(client, &reference, user, self.pull).await?);
         }
@@ -390,6 +402,7 @@ impl Run {
                 return Err(Failure::usage(format!("the input `{name}` is given twice")));
             }
         }
+        #[cfg(node)]
         if self.dry_run_options.dry_run {
             let text = client.workflow(&self.workflow).await?.spec.unwrap_or_default();
             let parsed = workflow::Workflow::parse(&text).map_err(|mistakes| Failure::failed(mistakes.to_string()))?;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeKey;
-use narun_engine::compat::Feature;
 use narun_engine::view::{NodeStatus, NodeView, View};
 
 pub use super::numbers::Numbers;

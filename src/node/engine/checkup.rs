@@ -8,8 +8,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use narun_blobs_core::plan::COPIES;
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, ServiceName, WorkflowName};
 use narun_core::reason::Reason;
+use narun_core::stored_program::named;
 use narun_core::time::Mono;
 use narun_ledger_core::question::{Answer, FailedCronJob, Question};
 use narun_ledger_core::survey::{FailedWorkflow, Survey, SurveyScope, Usage, WaitingJobs, Work};
@@ -18,8 +20,6 @@ use narun_spec::RunMode;
 use narun_spec::workflow::outline::Outline;
 
 use crate::ClusterState;
-use crate::blobs::names::named;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::ledger_calls::Call;
 use crate::out::Out;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, FileName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
@@ -16,7 +17,6 @@ use narun_crdt::shared_file::{Content, Pinned, SharedFile};
 use narun_spec::{Mount, ServiceSpec, Source};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::input::NewFile;

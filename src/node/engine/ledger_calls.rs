@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, WorkflowRunId};
 use narun_core::time::Mono;
 use narun_ledger_core::question::{Answer, Question};
 use narun_ledger_core::rules::Rules;
 
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Request;
 use crate::out::Out;

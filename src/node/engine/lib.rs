@@ -21,7 +21,6 @@ pub mod blobs;
 pub(crate) mod catalog;
 pub mod certificates;
 pub mod cluster;
-pub mod compat;
 pub mod effect;
 pub mod endpoints;
 pub mod events;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::ADDRESSES_MAX;
@@ -24,7 +25,6 @@ use crate::cluster::addresses::to_dial;
 use crate::cluster::node_settings::{address_node, drain_node, label_node, uncordon_node};
 use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::tickets::Grant;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::impact::Operation;

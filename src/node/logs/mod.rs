@@ -25,14 +25,12 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 use narun_core::ids::{InstanceId, NodeName, RunId, ServiceName, job_digits};
+pub use narun_core::logs::{TAIL_MAX, parse_instance};
 use narun_core::proxy::PROXY_SERVICE;
 
 /// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few
 /// enough that lines of maximum length take only a few megabytes.
 pub(crate) const ITEMS_MAX: usize = 64;
-
-/// The maximum `tail`. When lines are filtered, the tail is kept in memory.
-pub const TAIL_MAX: u64 = 100_000;
 
 /// The stream that a line was written to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
@@ -255,14 +253,6 @@ pub trait LocalLogs: Send + Sync + 'static {
     /// The lines of one log, in order. Without `follow` the stream ends with the last existing line; with it, the
     /// stream does not end by itself. A stream that is not read costs nothing.
     fn lines(&self, instance: &InstanceId, start: Start, follow: bool) -> BoxStream<'static, LocalItem>;
-}
-
-/// Parses an instance name of the form `<service>-<index>`.
-pub fn parse_instance(text: &str) -> Option<InstanceId> {
-    let (service, index) = text.rsplit_once('-')?;
-    let digits_only = index.bytes().all(|byte| byte.is_ascii_digit());
-    let index = index.parse().ok().filter(|_| digits_only)?;
-    Some(InstanceId { service: ServiceName::new(service).ok()?, index })
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use narun_core::ids::{AppName, SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
 
 use super::{
-    App, Dependencies, ImageBuild, LocalFile, NO_TAG, PARTS_MAX, Part, between, check_order, needed_by, secret_name,
-    service_name, volumes,
+    App, Dependencies, ImageBuild, LocalFile, NO_TAG, PARTS_MAX, Part, Variant, between, check_order, needed_by,
+    secret_name, service_name, volumes,
 };
 use crate::check::{self, joined};
 use crate::fields::{Absent, Field, Shape, field};
@@ -23,13 +23,13 @@ const OWN_FOLDER: &str = ".";
 const NO_SOURCE: &str = "none";
 
 /// Top-level fields that are defaults for every part.
-const DEFAULTS: [&str; 6] = ["user", "group", "umask", "mode", "landlock", "constraints"];
+pub(super) const DEFAULTS: [&str; 6] = ["user", "group", "umask", "mode", "landlock", "constraints"];
 
 /// Top-level fields that are defaults for the parts that run the folder of the app file.
-const FOLDER_DEFAULTS: [&str; 3] = ["build", "buildSecrets", "writable"];
+pub(super) const FOLDER_DEFAULTS: [&str; 3] = ["build", "buildSecrets", "writable"];
 
 /// The fields of a part that a specification does not have.
-const PART_FIELDS: [&str; 8] =
+pub(super) const PART_FIELDS: [&str; 8] =
     ["dependsOn", "sharedEnv", "sharedSecrets", "source", "files", "buildImage", "alwaysPull", "renamedFrom"];
 
 /// A field that this module validates, or the specifications that get it.
@@ -45,10 +45,15 @@ impl App {
 
     /// Parses and validates an app file in YAML or JSON. Returns all errors, not only the first.
     pub fn parse_with(text: &str, files: &mut EnvFiles<'_>) -> Result<Self, Mistakes> {
-        Self::read(text, files).map_err(|mistakes| FileKind::explain(text, Some(FileKind::App), mistakes))
+        Self::parse_as(text, files, &Variant::default())
     }
 
-    fn read(text: &str, files: &mut EnvFiles<'_>) -> Result<Self, Mistakes> {
+    /// Like [`parse_with`](Self::parse_with), for an environment or under another name.
+    pub fn parse_as(text: &str, files: &mut EnvFiles<'_>, variant: &Variant) -> Result<Self, Mistakes> {
+        Self::read(text, files, variant).map_err(|mistakes| FileKind::explain(text, Some(FileKind::App), mistakes))
+    }
+
+    fn read(text: &str, files: &mut EnvFiles<'_>, variant: &Variant) -> Result<Self, Mistakes> {
         let mut tree = Node::read(text).map_err(|error| Mistake::new("", error.to_string()))?;
         if let Node::Map(top) = &mut tree {
             files.fill_empty(top, text);
@@ -62,13 +67,18 @@ impl App {
                            app has `name` and `services`";
             return Err(Mistake::new("", message).into());
         }
+        let (top, own) = &variant.select(top)?;
         let mut reader = Reader { top, files, mistakes: Vec::new() };
         let app = reader.app();
         if tree.has_binary(text) {
             reader.wrong("", "`!!binary` is not decoded; write the decoded text in quotes");
         }
         Mistakes::check(reader.mistakes)?;
-        Ok(app.expect("an app without mistakes can be built"))
+        let app = app.expect("an app without mistakes can be built");
+        if let Some((environment, own)) = variant.environment.as_ref().zip(own.as_ref()) {
+            app.check_inherited(environment, own)?;
+        }
+        Ok(app)
     }
 }
 
@@ -91,11 +101,14 @@ impl Reader<'_, '_> {
         let top = self.top;
         let mut table = vec![
             field("name", Shape::Text(&words::SERVICE), Absent::Refused, ""),
+            field("context", Shape::Text(&words::SERVICE), Absent::Unlike, ""),
             field("secretsFile", Shape::Text(&words::PATH), Absent::Unlike, ""),
             own("services", Absent::Refused),
         ];
-        let shared =
-            ["env", "envFile", "preDeploy", "sharedVolumes"].into_iter().chain(DEFAULTS).chain(FOLDER_DEFAULTS);
+        let shared = ["env", "envFile", "preDeploy", "sharedVolumes", "environments"]
+            .into_iter()
+            .chain(DEFAULTS)
+            .chain(FOLDER_DEFAULTS);
         table.extend(shared.map(|name| own(name, Absent::Empty)));
         // As in a Compose file, `x-` fields hold the anchors that aliases refer to.
         let given: Fields = top.iter().filter(|(name, _)| !name.starts_with("x-")).cloned().collect();
@@ -114,7 +127,8 @@ impl Reader<'_, '_> {
         let owner = self.owner(&name, &parts);
         parts.extend(owner);
         let file_secrets = secrets.iter().map(|(name, _)| name.clone()).collect();
-        Some(App { name, secrets_file, parts, pre_deploy, secrets, file_secrets })
+        let context = tree::text(top, "context").map(str::to_owned);
+        Some(App { name, context, secrets_file, parts, pre_deploy, secrets, file_secrets })
     }
 
     /// The part that owns the `sharedVolumes`.
@@ -246,6 +260,10 @@ impl Reader<'_, '_> {
             let other = ServiceName::new(&other);
             depends_on.extend(other.inspect_err(|error| self.wrong(joined(path, "dependsOn"), error.to_string())));
         }
+        // An image that the client builds needs no name of its own.
+        let is_unnamed = tree::field(given, "buildImage").is_some() && given.iter().all(|(name, _)| name != "image");
+        let image = is_unnamed.then(|| ("image".to_owned(), Node::Text(service.to_string())));
+        let given: &Fields = &given.iter().cloned().chain(image).collect();
         let is_set = |name: &str| tree::field(given, name).is_some();
         let runs_only_image = is_set("image") && !is_set("build") && !is_set("writable");
         let source = match self.texts(given, path, "source") {

@@ -10,7 +10,7 @@ use crate::mistake::Mistake;
 use crate::tree::{self, Node};
 use crate::words;
 
-const FIELDS: &[Field] = &[
+pub(super) const FIELDS: &[Field] = &[
     field("context", Text(&words::PATH), Refused, ""),
     field("dockerfile", Text(&words::PATH), Empty, ""),
     field("target", Text(&words::LABEL), Empty, ""),

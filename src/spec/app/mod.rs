@@ -2,14 +2,17 @@
 //!
 //! `file` reads `narun.yaml`, and `procfile` and `compose` convert other files to that form. `order` has the rules for
 //! `dependsOn`, which the node repeats because clients are not trusted. `between` has the other rules between parts,
-//! `variables` those for shared variables, and `volumes` those for shared and renamed volumes.
+//! `variables` those for shared variables, and `volumes` those for shared and renamed volumes. `environments` derives
+//! other apps from the same file.
 
 mod between;
 pub mod compose;
+mod environments;
 mod file;
 mod image_build;
 mod order;
 mod procfile;
+mod schema;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -23,10 +26,11 @@ use narun_core::secret_value::SecretValue;
 use crate::inherit::Given;
 use crate::{ServiceSpec, TAG_LEN_MAX, words};
 
+pub use environments::{Outside, Variant, context_of, secrets_files_of};
 pub use image_build::ImageBuild;
 pub use order::{Dependencies, check_order, needed_by};
-pub use procfile::{from_procfile, name_of_folder};
-pub use variables::secrets_file_of;
+pub use procfile::{from_procfile, name_of_folder, processes};
+pub use schema::json_schema;
 pub use volumes::owner_name;
 
 /// The maximum number of services and schedules in an app. A node writes all their revisions in one turn.
@@ -39,6 +43,8 @@ const NO_TAG: &str = "untagged";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct App {
     pub name: AppName,
+    /// The name of the context that reaches its cluster.
+    pub context: Option<String>,
     /// The `.env` file whose values become secrets.
     pub secrets_file: Option<String>,
     /// In the order written, followed by the owner of the shared volumes, if there are any.

@@ -18,8 +18,8 @@ pub fn name_of_folder(folder: &str) -> Option<AppName> {
     AppName::new(name.trim_end_matches('-')).ok()
 }
 
-/// The `narun.yaml` that means the same as a Procfile. `has_dotenv` is true if a `.env` file is beside it.
-pub fn from_procfile(app: &AppName, text: &str, has_dotenv: bool) -> Result<String, Mistakes> {
+/// The commands of a Procfile by their names.
+pub fn processes(text: &str) -> Result<Map<String, Value>, Mistakes> {
     let (mut processes, mut mistakes) = (Map::new(), Vec::new());
     for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {
@@ -31,15 +31,20 @@ pub fn from_procfile(app: &AppName, text: &str, has_dotenv: bool) -> Result<Stri
         });
         mistakes.extend(added.err().map(|error| Mistake::new("", format!("line {}: {error}", at + 1))));
     }
+    Mistakes::check(mistakes).map(|()| processes)
+}
+
+/// The `narun.yaml` that means the same as a Procfile. `has_dotenv` is true if a `.env` file is beside it.
+pub fn from_procfile(app: &AppName, text: &str, has_dotenv: bool) -> Result<String, Mistakes> {
+    let processes = processes(text)?;
     let service = |(name, command): (&String, &Value)| match name.as_str() {
         "web" => (name.clone(), json!({ "command": command, "ports": [{ "name": "http" }], "awaitPort": true })),
         _ => (name.clone(), json!({ "command": command })),
     };
     let services: Map<String, Value> = processes.iter().filter(|(name, _)| *name != "release").map(service).collect();
-    if services.is_empty() && mistakes.is_empty() {
-        mistakes.push(Mistake::new("", "found no process to run; expected a line such as `web: ./server`"));
+    if services.is_empty() {
+        return Err(Mistake::new("", "found no process to run; expected a line such as `web: ./server`").into());
     }
-    Mistakes::check(mistakes)?;
     let mut file = Map::new();
     file.insert("name".to_owned(), json!(app.as_str()));
     file.extend(has_dotenv.then(|| ("secretsFile".to_owned(), json!(".env"))));

@@ -6,13 +6,7 @@ use narun_core::ids::{AppName, SecretName, ServiceName};
 
 use super::{App, Part, is_secret_of, secret_name};
 use crate::mistake::{Mistake, Mistakes};
-use crate::tree::{self, Node};
 use crate::{EnvVar, ServiceSpec, words};
-
-/// The `secretsFile` of an app file, whether or not the rest is valid.
-pub fn secrets_file_of(text: &str) -> Option<String> {
-    tree::field(Node::read(text).ok()?.fields()?, "secretsFile")?.text().map(str::to_owned)
-}
 
 /// Whether a variable has the form that `secretsFile` gives to one with a value.
 fn is_of_file(app: &AppName, variable: &EnvVar) -> bool {

@@ -597,7 +597,7 @@ fn the_schema_has_every_field_and_its_rules() {
     for row in FIELDS {
         assert!(schema["properties"][row.name]["description"].is_string(), "{}", row.name);
     }
-    assert_eq!(schema["required"], serde_json::json!(["name", "tag"]));
+    assert_eq!(schema["required"], serde_json::json!(["name"]));
     assert_eq!(schema["additionalProperties"], false);
     assert_eq!(schema["properties"]["replicas"]["minimum"], 1);
     assert_eq!(schema["properties"]["runMode"]["enum"], serde_json::json!(["service", "cron", "job"]));

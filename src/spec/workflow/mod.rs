@@ -206,6 +206,12 @@ pub fn title(name: &str, matrix: &BTreeMap<String, String>) -> String {
 }
 
 impl Workflow {
+    /// The container images that the steps name.
+    pub fn container_images(&self) -> BTreeSet<narun_core::oci::Reference> {
+        let image = |work: &Work| if let Work::Job { spec, .. } = work { spec.container.image.clone() } else { None };
+        self.steps.iter().filter_map(|step| image(&step.work)).collect()
+    }
+
     /// Checks the inputs that a `uses` step passes, and adds the defaults. Expressions are evaluated later.
     pub fn inputs_given(&self, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
         if let Some(name) = given.keys().find(|name| self.inputs.iter().all(|input| input.name != **name)) {

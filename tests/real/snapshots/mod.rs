@@ -37,7 +37,8 @@ fn append_help(command: &[&str], text: &mut String) {
     writeln!(text, "$ narun {}", [command, &["--help"]].concat().join(" ")).unwrap();
     help.lines().for_each(|line| writeln!(text, "{}", line.trim_end()).unwrap());
     text.push('\n');
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let (first, end) = if command.is_empty() { ("Get started:", "Options:") } else { ("Commands:", "") };
+    let section = help.lines().skip_while(|line| *line != first).skip(1).take_while(|line| *line != end);
     let names = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
         append_help(&[command, &[name]].concat(), text);

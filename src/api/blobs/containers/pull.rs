@@ -16,7 +16,7 @@ use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::release::Blob;
 use narun_crdt::access::Named;
-use narun_engine::blobs::containers::{self, Login};
+use narun_engine::blobs::containers::Login;
 use narun_engine::settings::mirrors;
 use narun_engine::view::NodeStatus;
 use narun_oci::registry::{Access, Progress, Repository};
@@ -69,7 +69,7 @@ pub(crate) async fn with_container(
 /// The images of all steps of a workflow, in the order of their names. Those that were not sent are pulled.
 pub(crate) async fn of_workflow(state: &ApiState, workflow: &Workflow, sent: &[Image]) -> Result<Vec<Image>, Refusal> {
     let mut all = Vec::new();
-    for reference in containers::of_steps(workflow) {
+    for reference in workflow.container_images() {
         let images: Vec<Image> = sent.iter().filter_map(|image| image.container_named(&reference)).collect();
         for image in &images {
             expect_image(state, image).await?;

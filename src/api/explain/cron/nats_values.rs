@@ -8,9 +8,12 @@ use narun_engine::view::View;
 /// Rewrites the rows of a schedule if the setting is on. `state` keeps narun's words.
 pub(crate) fn apply(view: &View, schedule: &str, rows: &mut [CronRow]) {
     if view.settings.own.flag(Setting::NatsValues) {
-        let confinement = view.service(schedule).map(|service| &service.current.spec.confinement);
-        let has_launcher = confinement.is_some_and(|confinement| confinement.landlock.is_some());
-        rows.iter_mut().for_each(|row| rewrite(row, has_launcher));
+        let Some(service) = view.service(schedule) else { return rows.iter_mut().for_each(|row| rewrite(row, false)) };
+        for row in rows {
+            // The oldest retained revision is the closest to one that is gone.
+            let ran = service.history.iter().find(|it| Some(it.number) == row.revision).or(service.history.last());
+            rewrite(row, ran.is_some_and(|it| it.spec.confinement.landlock.is_some()));
+        }
     }
 }
 

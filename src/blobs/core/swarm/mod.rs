@@ -18,3 +18,9 @@ pub use message::{Portion, Reply, Request, Welcome};
 pub use offers::{OFFER_EVERY, is_offer_urgent};
 pub use piece_set::PieceSet;
 pub use seeding::Seeding;
+
+/// Encodes a message as a frame: a four-byte big-endian length, then CBOR.
+pub fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
+    let body = minicbor::to_vec(message).expect("encoding into memory cannot fail");
+    [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
+}

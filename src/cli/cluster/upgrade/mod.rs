@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use narun_client::Client;
 use narun_client::wire::states::{UpgradeNodeState, UpgradeState};
 use narun_client::wire::upgrade::{self as wire, NewUpgrade, UpgradeBinary, UpgradeStarted};
-use narun_engine::compat::Feature;
+use narun_core::feature::Feature;
 use narun_spec::ServiceSpec;
 
 use super::power::{POLL_INTERVAL, patiently};

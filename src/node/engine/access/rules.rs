@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_crdt::access::TokenRule;
@@ -9,7 +10,6 @@ use narun_crdt::catalog::DocKey;
 
 use super::oidc;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::user::is_root;
 use narun_crdt::access::{Grant, Right, Token};
@@ -13,7 +14,6 @@ use narun_ledger_core::survey::{Survey, UNSTARTED_MAX};
 
 use super::authorize;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::{NewToken, Request};
 use crate::out::Out;

@@ -3,6 +3,7 @@
 //! A *retiring* part has left the app's file, but still runs. Its claims on routes are the earlier ones, so it keeps
 //! its requests. Once the revision is healthy its claims yield, and it is deleted when the proxies have followed.
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_spec::traffic::Route;
 use narun_spec::{RunMode, ServiceSpec};
@@ -10,7 +11,6 @@ use narun_spec::{RunMode, ServiceSpec};
 use super::plan::{PartChange, Plan};
 use super::{App, Apps};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::services::{Rev, Service};
 
 impl Apps {

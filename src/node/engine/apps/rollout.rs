@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{AppName, NodeKey, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
@@ -18,7 +19,6 @@ use narun_crdt::roster::InstanceReport;
 use super::plan::Plan;
 use super::{App, undone};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::editor::Editor;
 use crate::mutation::Edit;

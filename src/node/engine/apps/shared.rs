@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::Admission;
@@ -11,7 +12,6 @@ use narun_spec::{NamedPlace, Place, Placement, ServiceSpec};
 
 use super::{NewPart, Up};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::services::eligibility::Work;
 use crate::services::placement::{Drain, score};
 use crate::volumes::renames::keys;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::feature::Feature;
 use narun_core::ids::{AppName, SecretName, ServiceName, VolumeId};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -15,7 +16,6 @@ use narun_spec::{OnChange, RunMode, ServiceSpec, Source};
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, Sent, undone};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::files::same_files;
 use crate::input::NewFile;
 use crate::services::draft::{Draft, same_images};

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::access::{Grant, Right};
@@ -22,7 +23,6 @@ use super::runs::back_up_now;
 use crate::ClusterState;
 use crate::backups::history::record_backup;
 use crate::certificates::restore_certificate;
-use crate::compat::Feature;
 use crate::input::{NewSecret, SealedSecret};
 use crate::out::Out;
 use crate::secrets::{Readability, change_secret, delete_secret, put_secret};

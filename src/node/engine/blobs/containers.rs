@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, SecretName, ServiceName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::oci::{self, Digest, Reference};
@@ -19,12 +20,11 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::DocKind;
 use narun_crdt::named_image::NamedImage;
 use narun_spec::ServiceSpec;
-use narun_spec::workflow::{Work, Workflow};
+use narun_spec::workflow::Workflow;
 
 use super::demand::Use;
 use super::references;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
@@ -105,12 +105,6 @@ impl ImageRequest {
     pub(crate) fn is_reading(&self) -> bool {
         !matches!(self, Self::Login { .. } | Self::Name { .. })
     }
-}
-
-/// The container images that the steps of a workflow name.
-pub fn of_steps(workflow: &Workflow) -> BTreeSet<Reference> {
-    let image = |work: &Work| if let Work::Job { spec, .. } = work { spec.container.image.clone() } else { None };
-    workflow.steps.iter().filter_map(|step| image(&step.work)).collect()
 }
 
 /// The images with this name, without their folders.
@@ -302,7 +296,7 @@ impl ClusterState {
         let name =
             |image: &Image| Some(image.container.as_ref().filter(|_| image.release.is_none())?.reference.clone());
         let sent: Option<BTreeSet<Reference>> = images.iter().map(name).collect();
-        if sent != Some(workflow.map(of_steps).unwrap_or_default()) {
+        if sent != Some(workflow.map(Workflow::container_images).unwrap_or_default()) {
             let text = "the container images that were sent are not those of the workflow's steps".to_owned();
             return Err(invalid(text, "leave them out, so that the node pulls them"));
         }

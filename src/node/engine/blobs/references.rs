@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, FileName, ServiceName, StateName, WorkflowName};
 use narun_core::image::Image;
 use narun_core::oci;
@@ -16,7 +17,6 @@ use narun_crdt::named_image::NamedImage;
 
 use super::containers::delete_image_name;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::mutation::Edit;
 use crate::out::Out;

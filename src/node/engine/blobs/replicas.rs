@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_blobs_core::plan::{Holders, replica_nodes};
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_crdt::roster::{HashPart, Holdings, Subject};
 
 use super::copies::{Need, Peers};
 use super::demand::Uses;
 use crate::cluster::Availability;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::placement::Drain;

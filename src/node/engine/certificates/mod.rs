@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::catalog::DocKey;
@@ -32,7 +33,6 @@ use narun_spec::traffic::Tls;
 
 use crate::cluster::Nodes;
 use crate::cluster::reports::Reports;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::effect::Effect;
 use crate::mutation::Mutation;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::SecretName;
 use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
@@ -10,7 +11,6 @@ use narun_crdt::certificate::{Record, Settings};
 
 use super::CertificateTable;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;

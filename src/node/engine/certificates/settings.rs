@@ -1,5 +1,6 @@
 //! Users' requests: the ACME settings, renewals, and the certificates that a deploy names. Pure.
 
+use narun_core::feature::Feature;
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
@@ -9,7 +10,6 @@ use narun_spec::traffic::Tls;
 
 use super::{ISSUER, Source};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 use narun_gossip_core::membership::Liveness;
@@ -16,7 +17,6 @@ use narun_gossip_core::neighbors::FULL_MESH_MAX;
 use narun_gossip_core::sync::{self, Roots};
 
 use crate::Engine;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 

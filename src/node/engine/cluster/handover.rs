@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeKey;
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
@@ -23,7 +24,6 @@ use narun_ledger_core::survey::{Survey, SurveyScope};
 
 use super::votes::PATIENCE;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::impact::nodes::Absentees;
 use crate::impact::{Consequence, Fate};

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
@@ -13,7 +14,6 @@ use narun_gossip_core::sync::{self, Offer, Roots};
 
 use super::addresses::to_dial;
 use super::reports::About;
-use crate::compat::Feature;
 use crate::effect::{Effect, Table};
 use crate::out::{Out, encode};
 use crate::restore::BOOT;

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeKey;
 use narun_core::refusal::Refusal;
 use narun_ledger_core::question::LedgerStatus;
 
 use super::handover::DepartureStep;
 use crate::ClusterState;
-use crate::compat::Feature;
 
 /// How long the replacement voter has to catch up and start voting. That takes a second or two, and longer over a slow
 /// link.

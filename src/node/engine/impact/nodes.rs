@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_blobs_core::plan::replica_nodes;
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::State;
@@ -12,7 +13,6 @@ use narun_spec::RunMode;
 
 use super::{Consequence, Fate, Kind};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::services::Service;
 use crate::view::{VolumeState, VolumeView};
 

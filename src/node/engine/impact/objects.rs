@@ -2,8 +2,10 @@
 
 use std::fmt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName, WorkflowName};
 use narun_core::refusal::Refusal;
+use narun_core::stored_program::named;
 use narun_crdt::roster::HeldVolume;
 use narun_ledger_core::survey::{Survey, Work};
 use narun_spec::RunMode;
@@ -11,8 +13,6 @@ use narun_spec::RunMode;
 use super::{Consequence, Fate, Kind};
 use crate::ClusterState;
 use crate::apps::volumes::outlives_part;
-use crate::blobs::names::named;
-use crate::compat::Feature;
 use crate::input::WhichVolumes;
 
 /// Something that needs a secret or a shared file.

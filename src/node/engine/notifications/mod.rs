@@ -22,13 +22,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, SecretName, ServiceName, TargetName};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::notification::{AREA, Notice, Progress, Target};
 use narun_crdt::roster::Subject;
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::out::Out;
 use crate::view::{NodeStatus, Problem};

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{SecretName, ServiceName, TargetName};
 use narun_core::refusal::Refusal;
 use narun_crdt::notification::{AREA, About, Format, Kind, Notice, State, Target};
@@ -11,7 +12,6 @@ use narun_ledger_core::survey::Survey;
 
 use super::SENDER;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::notifications::Notifications;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, job_service};
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
@@ -17,7 +18,6 @@ use narun_ledger_core::job::{ClassSample, Job, JobBody, JobClass, Offer};
 use narun_spec::workflow::recipe::Recipe;
 
 use super::steps::Told;
-use crate::compat::Feature;
 use crate::out::Out;
 use crate::secrets::ask_for_secret;
 use crate::services::eligibility::{Ineligible, Obstacle};

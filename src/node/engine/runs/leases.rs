@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName, WorkflowName};
 use narun_core::time::Mono;
 use narun_crdt::roster::Facts;
@@ -20,7 +21,6 @@ use narun_spec::{CronScope, RunMode};
 
 use crate::certificates::ISSUER;
 use crate::cluster::Availability;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::notifications::sender_lease;
 use crate::out::Out;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use data_encoding::BASE64;
 
 use narun_blobs_core::event::BlobEvent;
+use narun_core::feature::Feature;
 use narun_core::ids::{
     BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, WorkflowRunId,
     attempt_digits, attempt_service, workflow_run_digits, workflow_run_service,
@@ -27,7 +28,6 @@ use narun_spec::{EnvVar, Mount, ServiceSpec, Source};
 
 use super::attempts::owner_of_dir;
 use crate::access::deploy_steps::StepToken;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::input::Data;
 use crate::out::Out;

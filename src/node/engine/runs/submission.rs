@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -14,7 +15,6 @@ use narun_ledger_core::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, QUEUE_DEFAULT, RunMode, ServiceSpec};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
 use crate::out::Out;

@@ -14,6 +14,7 @@ pub(crate) mod staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
 use narun_core::plan::GivenSecret;
 use narun_core::reason::Reason;
@@ -28,7 +29,6 @@ use narun_spec::{OnChange, ServiceSpec};
 
 use crate::ClusterState;
 use crate::cluster::Availability;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::effect::{Effect, Response};
 use crate::files::USERS_MAX;

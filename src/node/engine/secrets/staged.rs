@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::SecretName;
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
@@ -14,7 +15,6 @@ use narun_crdt::secret::{STAGED_AREA, Secret, SecretPin, SecretPins};
 
 use super::{Secrets, write_secret};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::out::Out;

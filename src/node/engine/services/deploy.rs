@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -11,7 +12,6 @@ use narun_crdt::shared_file::Pinned;
 use narun_spec::{Place, Placement, RunMode, ServiceSpec, inherit};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::files::same_files;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use narun_core::feature::Feature;
 use narun_core::ids::SecretName;
 use narun_core::image::Image;
 use narun_crdt::app::PartOf;
@@ -15,7 +16,6 @@ use narun_crdt::shared_file::Pinned;
 use narun_spec::{ServiceSpec, inherit};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::services::{Rev, Service};
 

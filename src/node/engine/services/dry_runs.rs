@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId};
 use narun_core::plan::ProcessEvent;
 use narun_core::time::Mono;
@@ -21,7 +22,6 @@ use super::eligibility::Fit;
 use super::placement::Drain;
 use super::{Rev, Service, programs};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::effect::{Effect, Obstacle, Response};
 use crate::instances::launch::{Program, Start, program_for};

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::Mono;
 use narun_crdt::roster::{InstanceReport, State};
@@ -21,7 +22,6 @@ use super::placement::{Assignment, Candidate, Drain, Layout, Preferences, Withhe
 use super::reservations::{Counts, Mebibytes, Reservations, Room, memory_of};
 use super::{Service, programs};
 use crate::cluster::Availability;
-use crate::compat::Feature;
 use crate::{ClusterState, Engine};
 
 /// How long placement waits for members to report whether they have a host program. That takes one system call and one

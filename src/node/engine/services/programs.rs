@@ -23,7 +23,7 @@ pub(crate) const PATH_LEN_MAX: usize = 1024;
 
 /// The path of the host program that a specification runs, if any.
 pub fn of_host<'a>(spec: &'a ServiceSpec, images: &[Image]) -> Option<&'a str> {
-    spec.command.as_deref().filter(|command| images.is_empty() && command.starts_with('/'))
+    spec.absolute_command().filter(|_| images.is_empty())
 }
 
 /// The programs that services name, and which of them this host has.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_spec::{Placement, RunMode};
 
@@ -9,7 +10,6 @@ use super::Service;
 use super::moves::Goal;
 use super::plans::Plan;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::out::Out;

@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use narun_core::feature::Feature;
 use narun_core::ids::AppName;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
@@ -22,7 +23,6 @@ use narun_spec::{EnvVar, NamedPlace, Place, Placement, ServiceSpec};
 use super::eligibility::Ineligible;
 use super::{Rev, Service};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
 use crate::out::Out;

@@ -1,12 +1,12 @@
 //! Requests that change an existing service: scale, stop, start, restart, reload, pause and delete. Pure.
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::mutation::Edit;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_spec::{RunMode, ServiceSpec};
@@ -13,7 +14,6 @@ use narun_spec::{RunMode, ServiceSpec};
 use super::{Rev, Service};
 use crate::ClusterState;
 use crate::blobs::references::released;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::instances::Late;
 use crate::instances::supervisor::Predecessor;

@@ -3,6 +3,7 @@
 //! A new service of the same name is a different service, and starts without the deleted one's data. The two are
 //! distinguished by their *origin*: the number of the revision that recreated the service.
 
+use narun_core::feature::Feature;
 use narun_core::ids::{FileName, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
@@ -15,7 +16,6 @@ use super::Rev;
 use crate::ClusterState;
 use crate::blobs::demand::Use;
 use crate::blobs::references::released;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::out::Out;
 use crate::requests::Answer;

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use narun_blobs_core::limits::{Limit, Limits};
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName, SecretName};
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
@@ -26,7 +27,6 @@ use narun_crdt::document::Content;
 use narun_crdt::secret::Secret;
 
 use crate::cluster::{Nodes, REPLACE_AFTER};
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::SealedSecret;
 use crate::out::{Out, encode};

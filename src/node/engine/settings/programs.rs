@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
+use narun_core::feature::Feature;
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
 use narun_core::user::is_root;
@@ -15,7 +16,6 @@ use narun_spec::{Privileges, ServiceSpec};
 
 use super::{Setting, Value};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::input::Request;
 
 /// How many services a refusal names.

@@ -18,6 +18,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use narun_blobs_core::plan::Sweep;
+use narun_core::feature::Feature;
 use narun_core::ids::{ClusterId, InstanceId, RunId, ServiceName, TargetName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::plan::{Probe, ProcessEvent};
@@ -33,7 +34,6 @@ use super::holding::Copied;
 use super::task::{Event, Part, Step, Task};
 use super::{Snapshots, Source};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::instances::launch::{Start, program_for};
 use crate::mutation::Mutation;

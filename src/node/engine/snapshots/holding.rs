@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use narun_blobs_core::plan::{Holders, replica_nodes};
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
@@ -17,7 +18,6 @@ use narun_crdt::snapshot::{Cause, Snapshot, series};
 
 use super::{Snapshots, Stage};
 use crate::blobs::copies::Need;
-use crate::compat::Feature;
 use crate::impact::{Consequence, Fate, Kind};
 use crate::mutation::Edit;
 use crate::out::Out;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{InstanceId, NodeKey, NodeName, TargetName, VolumeId, VolumeName};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
@@ -18,7 +19,6 @@ use narun_spec::{RunMode, ServiceSpec};
 use super::tidy::release_snapshot;
 use super::{Stage, write_snapshot};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::WhichVolumes;
 use crate::mutation::Edit;

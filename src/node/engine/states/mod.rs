@@ -16,6 +16,7 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{BlobHash, NodeKey, RunId, SecretName, StateName};
 use narun_core::refusal::Refusal;
 use narun_core::time::{Mono, Wall};
@@ -30,7 +31,6 @@ use narun_ledger_core::states::{StateChange, StateConflict, StateLock, StateRow,
 use self::history::{learn_of_state, unstage};
 use self::keys::{key_for_writing, put_state_key};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::effect::Response;
 use crate::input::SealedSecret;

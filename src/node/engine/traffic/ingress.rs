@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeName;
 use narun_core::proxy::ProxyFacts;
 use narun_core::refusal::Refusal;
@@ -16,7 +17,6 @@ use narun_spec::ServiceSpec;
 
 use crate::ClusterState;
 use crate::cluster::node_settings::write_settings;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;

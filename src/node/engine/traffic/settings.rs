@@ -1,5 +1,6 @@
 //! Maintenance mode and the route of the API. Pure.
 
+use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
@@ -10,7 +11,6 @@ use narun_spec::traffic::{Tls, address};
 
 use super::Traffic;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::{Out, encode};
 use crate::requests::Answer;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeName};
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::SnapshotId;
@@ -16,7 +17,6 @@ use narun_spec::{NamedPlace, Place, Placement, RunMode};
 use super::holds::{excludes, is_unique};
 use super::{GenerationCall, call_generation, write_transfer};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;

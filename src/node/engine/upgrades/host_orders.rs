@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
@@ -16,7 +17,6 @@ use narun_crdt::upgrade::{Action, Order, PowerOff, Stage};
 use super::UpgradeResponse;
 use super::task::Task;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::{Out, encode};
 use crate::upgrades::Upgrades;

@@ -16,6 +16,7 @@ pub mod task;
 
 use std::collections::BTreeMap;
 
+use narun_core::feature::Feature;
 use narun_core::ids::NodeKey;
 use narun_core::image::Image;
 use narun_core::platform::Platform;
@@ -28,7 +29,6 @@ use narun_crdt::upgrade::{Progress, Report, Stage, Turn, Upgrade};
 use crate::ClusterState;
 use crate::blobs::demand::Use;
 use crate::cluster::Nodes;
-use crate::compat::Feature;
 use crate::components::Component;
 use crate::out::Out;
 use crate::view::{NodeStatus, Problem};

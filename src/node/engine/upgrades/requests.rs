@@ -2,6 +2,7 @@
 
 use rand::RngExt;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -12,7 +13,6 @@ use narun_crdt::upgrade::{Action, Order, PowerOff, Upgrade};
 use super::host_orders::order_node;
 use super::{UpgradeState, UpgradeStatus};
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::{Out, encode};
 use crate::requests::Answer;

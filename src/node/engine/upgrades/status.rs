@@ -1,5 +1,6 @@
 //! The progress of an upgrade as users see it, and its problems. Pure.
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::certificate::one_line;
 use narun_crdt::upgrade::Upgrade;
@@ -7,7 +8,6 @@ use narun_crdt::upgrade::Upgrade;
 use super::NodeState;
 use crate::ClusterState;
 use crate::cluster::Availability;
-use crate::compat::Feature;
 use crate::view::{Problem, ProblemCode};
 
 #[derive(Clone, PartialEq, Debug)]

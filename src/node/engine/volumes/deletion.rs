@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_crdt::node_settings::NodeSettings;
@@ -11,7 +12,6 @@ use narun_crdt::roster::HeldVolume;
 
 use crate::ClusterState;
 use crate::cluster::node_settings::write_settings;
-use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::WhichVolumes;
 use crate::out::Out;

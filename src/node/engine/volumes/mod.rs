@@ -19,6 +19,7 @@ pub(crate) mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName, VolumeId};
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -29,7 +30,6 @@ use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
 use crate::ClusterState;
 use crate::catalog::unsynced::Unsynced;
-use crate::compat::Feature;
 use crate::effect::{Effect, VolumeChange};
 use crate::out::Out;
 use crate::services::eligibility::Obstacle;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName, VolumeId, VolumeName};
 use narun_core::image::Image;
 use narun_crdt::revision::{Revision, VolumeKey};
@@ -15,7 +16,6 @@ use narun_spec::{FormerName, RunMode, ServiceSpec, Volume};
 
 use super::renames::keys;
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::effect::VolumeChange;
 use crate::services::Service;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use narun_core::feature::Feature;
 use narun_core::ids::WorkflowName;
 use narun_core::image::Image;
 use narun_core::refusal::Refusal;
@@ -19,7 +20,6 @@ use narun_spec::workflow::{Step, Work, Workflow};
 use narun_spec::{CronPolicy, OnNodeLoss};
 
 use crate::ClusterState;
-use crate::compat::Feature;
 use crate::editor::Editor;
 use crate::effect::Response;
 use crate::out::Out;

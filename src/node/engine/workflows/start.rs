@@ -12,6 +12,7 @@ use rand::RngExt;
 use narun_core::ids::{RunId, WorkflowName, WorkflowRunId};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::stored_program::{NOT_STORED, named};
 use narun_core::time::Mono;
 use narun_crdt::access::Grant;
 use narun_crdt::workflow_file::{Deployer, WorkflowFile};
@@ -27,7 +28,6 @@ use narun_spec::workflow::recipe::Archive;
 use narun_spec::workflow::{Step, Work, Workflow};
 
 use crate::ClusterState;
-use crate::blobs::names::{NOT_STORED, named};
 use crate::components::Component;
 use crate::effect::Response;
 use crate::input::{Cause, StartWorkflow, Starter, Submission};

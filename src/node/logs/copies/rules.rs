@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName, job_digits};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_core::time::Mono;
-use narun_engine::compat::Feature;
 use narun_engine::settings::Setting;
 use narun_engine::view::{NodeStatus, NodeView, View};
 

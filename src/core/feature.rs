@@ -197,7 +197,7 @@ impl Feature {
 
     /// Whether `version` certainly lacks the feature, so that a request must be refused. An unreadable version does not
     /// block requests.
-    pub(crate) fn is_missing_from(self, version: &str) -> bool {
+    pub fn is_missing_from(self, version: &str) -> bool {
         matches!(parse(version), [Some(major), Some(minor)] if (major, minor) < self.since())
     }
 }
