@@ -8,7 +8,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-readonly OUT=$(realpath -m "${CARGO_TARGET_DIR:-target}")/client
+OUT=$(realpath -m "${CARGO_TARGET_DIR:-target}")/client
+readonly OUT
 readonly MACOS=aarch64-apple-darwin
 # The tests that use the command line most.
 readonly FILTERS=(apps:: surface:: deploy:: releases:: files:: secrets:: jobs:: restores:: volumes:: api:: setup::)

@@ -64,6 +64,7 @@ long() {
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
     scripts/client-tests.sh
+    tests/setup/frameworks.sh "${CARGO_TARGET_DIR:-target}/debug/narun"
     install_docker
     tests/compose/run
     scripts/check-tutorials.sh "${CARGO_TARGET_DIR:-target}/debug/narun" --bad-releases

@@ -235,6 +235,10 @@ pub fn main() -> ExitCode {
         Err(failure) => {
             #[cfg(node)]
             narun_workflow::tell_cause(&failure.message());
+            // What is missing may be on another cluster.
+            if matches!(failure, Failure::Said { code: 1, .. }) {
+                console::target::announce();
+            }
             failure.report()
         }
     }

@@ -9,6 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, socket};
 
 use narun_core::network::LINK_PREFIX;
+use narun_exec::OUTSIDE_PREFIX;
 
 /// The buffer size for one netlink response. The kernel sends up to 32 KiB at a time.
 const ANSWER_LEN_MAX: usize = 64 << 10;
@@ -54,8 +55,8 @@ pub(crate) fn addresses() -> Vec<Local> {
         let reach = match ip {
             _ if ip.is_loopback() => Reach::Loopback,
             IpAddr::V6(v6) if v6.is_unicast_link_local() || passing.contains(&ip) => return None,
-            // Only this host's instances reach these.
-            _ if interface.starts_with(LINK_PREFIX) => return None,
+            // Only this host's instances, and the test of its firewall, reach these.
+            _ if [LINK_PREFIX, OUTSIDE_PREFIX].iter().any(|it| interface.starts_with(it)) => return None,
             _ if main.contains(&interface) => Reach::DefaultRoute,
             IpAddr::V4(v4) if v4.is_link_local() => Reach::Bridge,
             _ if bridges.contains(&interface) => Reach::Bridge,

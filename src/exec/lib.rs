@@ -78,5 +78,5 @@ pub(crate) mod shortcut;
 pub(crate) mod tree_usage;
 pub(crate) mod verified;
 
-pub use network::blocked_traffic;
+pub use network::{OUTSIDE_PREFIX, blocked_traffic};
 pub use sandbox::identity::{check_user, is_privileged_user};

@@ -15,6 +15,8 @@ services:
   web: {command: 'ls && exec sleep 600'}
 environments:
   staging: {context: two, secretsFile: test.txt}
+  same: {name: shop, context: two, secretsFile: test.txt}
+  plain: {secretsFile: test.txt}
 ";
 
 #[test]
@@ -52,6 +54,10 @@ fn options_precede_variables_then_the_app_file_then_the_current_context() {
         assert_eq!(node.json(&["secret", "list"])[0]["name"], json!(service.replace("-web", ".KEY")));
         assert_eq!(node.messages(&["--app", service, "--stream", "stdout"]), [""; 0], "no file of secrets is uploaded");
     }
+    for options in ["--env same --context one", "--env plain --name shop"] {
+        run(folder, &[], &format!("up {options}")).refused(1, &["would replace"]);
+    }
+    run(folder, &[], "up --env same --diff").done();
     run(folder, &[], "up --name copy").done();
     nodes[0].running("copy-web", 1);
 

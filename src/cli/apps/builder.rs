@@ -11,6 +11,7 @@ use narun_client::Client;
 use narun_core::oci::Reference;
 use narun_spec::app::{ImageBuild, Part};
 
+use super::build_context;
 use super::file::AppFile;
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -49,6 +50,21 @@ async fn foreign_platform(client: &Client) -> Option<String> {
     Some(format!("linux/{arch}"))
 }
 
+/// Warns of each file of secrets that `COPY .` would put into the image.
+fn warn_of_secrets(file: &AppFile, build: &ImageBuild, context: &Path) {
+    let names = build_context::ignore_files(build.dockerfile.as_deref().unwrap_or("Dockerfile"));
+    let found = names.iter().find_map(|name| Some((name, std::fs::read_to_string(context.join(name)).ok()?)));
+    let (name, rules) = found.unwrap_or((&names[2], String::new()));
+    let (context, files) = (context.canonicalize().unwrap_or_default(), file.secret_files());
+    let inside = files.iter().filter(|it| it.is_file()).filter_map(|it| it.strip_prefix(&context).ok());
+    for path in inside.filter(|it| !build_context::excludes(&rules, it)).collect::<BTreeSet<_>>() {
+        note(format!(
+            "warning: `{}` has secrets, and `COPY` can put it into the image; list it in `{name}`",
+            path.display()
+        ));
+    }
+}
+
 impl Builder {
     fn program(self) -> &'static str {
         match self {
@@ -78,6 +94,7 @@ impl Builder {
         if !context.is_dir() {
             return Err(Failure::failed(format!("the build context `{}` is not a directory", context.display())));
         }
+        warn_of_secrets(file, build, &context);
         note(format!("building `{name}` with {}", self.program()));
         let platform = match &build.platform {
             None => foreign_platform(client).await,

@@ -3,6 +3,7 @@
 //! `up` deploys an app, which `file` and `compose` read and whose images `builder` builds. `text` formats the output.
 
 pub(crate) mod advice;
+pub(crate) mod build_context;
 mod builder;
 mod compose;
 pub(crate) mod file;

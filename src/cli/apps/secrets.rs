@@ -47,7 +47,7 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
     let (name, path) = (file.app.name.to_string(), file.app.secrets_file.clone());
     let unavailable = |why: String| match &path {
         Some(path) => Err(Failure::failed(format!("the app has no values from `{path}`, and {why}"))
-            .hint("run `narun up` where the `secretsFile` exists")),
+            .hint("create that `secretsFile`, or repeat this command where it exists")),
         None => Ok(()),
     };
     let app = match client.app(&name).await {

@@ -20,7 +20,7 @@ use narun_core::oci::Reference;
 use narun_folders::archive::Modes;
 use narun_spec::ServiceSpec;
 use narun_spec::app::compose::Deployed;
-use narun_spec::app::{Part, Variant, check_tag};
+use narun_spec::app::{App, Part, Variant, check_tag};
 
 use super::builder::{Builder, Built};
 use super::compose::ComposeArgs;
@@ -29,6 +29,7 @@ use super::{builder, confirm_removal, for_dev, print_notes, secrets, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
+use crate::contexts::store::Contexts;
 use crate::deploy::build::Inputs;
 use crate::deploy::changed_files::{self, changed_files};
 use crate::deploy::plan::Plan;
@@ -124,6 +125,7 @@ impl Up {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
         let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
+        let mut production = None;
         let read = match Found::at(&self.from, &self.compose)? {
             Found::Compose(_) if self.environment.is_some() => {
                 return Err(Failure::usage("a Compose file has no `environments`").hint(
@@ -136,7 +138,11 @@ impl Up {
                     if self.print { Deployed::default() } else { project.deployed(&connection.for_app(None)).await? };
                 AppFile::of_compose(&project, &deployed)
             }
-            Found::Text(path, text) => self.read(path, text).map_err(Unusable::from),
+            Found::Text(path, text) => {
+                let plain = |_| AppFile::of_text(path.clone(), text.clone(), &Variant::default(), true).ok();
+                production = self.environment.as_ref().and_then(plain).map(|file| file.app);
+                self.read(path, text).map_err(Unusable::from)
+            }
         };
         let mut file = match read {
             Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
@@ -159,6 +165,9 @@ impl Up {
             return Err(
                 Failure::failed("the node runs a version of narun without apps").hint("upgrade all nodes first")
             );
+        }
+        if let Some(production) = production.filter(|it| it.name == file.app.name) {
+            check_apart(&client, &file.app, &production).await?;
         }
         secrets::complete(&client, &mut file).await?;
         if file.is_procfile && !all_members_have(&client, Feature::SafeDeploys).await? {
@@ -285,6 +294,18 @@ impl Up {
             dry_run: true,
         }
     }
+}
+
+/// Refuses an environment that has the name of the file's own app, unless it is on another cluster.
+async fn check_apart(client: &Client, environment: &App, own: &App) -> Result<(), Failure> {
+    let all = Contexts::read()?;
+    let context = own.context.as_ref().or(all.current.as_ref()).and_then(|name| all.contexts.get(name));
+    let cluster = context.and_then(|it| it.cluster.clone());
+    if environment.context != own.context && cluster != Some(client.cluster().await?) {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("the environment would replace the app `{}` itself; nothing was changed", own.name))
+        .hint("give it another name, or a `context` that leads to another cluster"))
 }
 
 /// Inspects a part's program and files, pulls its image, and fetches its history.

@@ -1,4 +1,4 @@
-//! Names a remote cluster before a command changes it, or asks whether it may. Shell.
+//! Names a remote cluster before a command changes it, asks whether it may, or fails. Shell.
 
 use parking_lot::Mutex;
 

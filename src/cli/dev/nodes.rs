@@ -60,20 +60,23 @@ impl Nodes {
 
     pub(super) async fn start(&mut self, count: u8, ingress: SocketAddr) -> Result<(), Failure> {
         let ingress = ingress.to_string();
-        self.launch(1, &["start", "--http", LOOPBACK, "--ingress-http", &ingress, "--ingress-https", "off"]).await?;
+        let start = ["start", "--http", LOOPBACK, "--ingress-http", &ingress, "--ingress-https", "off"];
+        self.launch(1, self.command(1, &start)).await?;
         for number in 2..=count {
             let created = self.command(1, &["ticket", "create"]).output().await.map_err(Failure::failed)?;
-            self.launch(number, &["join", String::from_utf8_lossy(&created.stdout).trim(), "--http", "off"]).await?;
+            // Other users can read a command line.
+            let mut join = self.command(number, &["join", "--http", "off"]);
+            join.env("NARUN_TOKEN", String::from_utf8_lossy(&created.stdout).trim());
+            self.launch(number, join).await?;
         }
         Ok(())
     }
 
     /// Starts a node, and waits until it serves.
-    async fn launch(&mut self, number: u8, words: &[&str]) -> Result<(), Failure> {
+    async fn launch(&mut self, number: u8, mut command: Command) -> Result<(), Failure> {
         let (name, log) = (format!("n{number}"), self.data_dir(number).with_extension("log"));
         let failed = |cause: &dyn std::fmt::Display| Failure::failed(format!("cannot start node `{name}`: {cause}"));
         let file = File::options().create_new(true).write(true).mode(0o600).open(&log).map_err(|it| failed(&it))?;
-        let mut command = self.command(number, words);
         command.args(["--name", &name, "--listen", LOOPBACK, "--stop-with-parent"]);
         // In a process group of its own, the node does not get the terminal's signals.
         command.stdout(Stdio::null()).stderr(file).process_group(0).kill_on_drop(false);

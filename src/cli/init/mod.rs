@@ -1,21 +1,21 @@
 //! `narun init`: writes the app file of an existing project. Wiring.
 //!
-//! `recipe`, `node` and `python` derive how it is built and started, and `template` writes that down.
+//! `recipe`, `image`, `node` and `python` derive how it is built and started, and `template` writes that down.
 
+mod image;
 mod node;
 mod python;
 mod recipe;
+mod secrets;
 mod template;
 #[cfg(test)]
 mod tests;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use data_encoding::HEXLOWER;
 use serde_json::json;
 
 use narun_core::ids::AppName;
@@ -28,25 +28,19 @@ use crate::console::output::{Output, note};
 use crate::deploy::ignore;
 use crate::deploy::spec::indented;
 use crate::local::home;
-use recipe::{Kind, Project, Server, Wanted};
+use recipe::{Kind, Project, Recipe, Server, Wanted};
 use template::Store;
 
 const APP_FILE: &str = "narun.yaml";
 
-/// Not `.env`, which has the values for development. Uploads leave out all names that start like this.
-const SECRETS_FILE: &str = ".env.narun";
-
 /// How much of a project's file is examined.
 const READ_LEN_MAX: u64 = 1 << 20;
-
-/// The length of a generated secret, in bytes.
-const SECRET_LEN: usize = 32;
 
 /// Write a `narun.yaml` for the project in a folder
 ///
 /// Recognizes a Dockerfile, a Procfile, Rails, Python, Go, Rust, Node.js and static sites, in this order. Also writes a
-/// `.narunignore`. Generated passwords go into `.env.narun`, which is added to `.gitignore`. No file is overwritten,
-/// and no cluster is contacted. --context becomes the app's `context`. JSON keys: app, kind, host, files.
+/// `.narunignore`. Generated passwords go into `.env.narun`, which git and image builds are told to ignore. No file is
+/// overwritten, and no cluster is contacted. --context becomes the app's `context`. JSON keys: app, kind, host, files.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -125,15 +119,23 @@ impl Init {
             (None, _) => {}
         }
         recipe.secrets.extend(self.with.iter().map(|store| (store.password(), None)));
-        let context = connection.context();
+        let secrets_file = secrets_file(&folder, kind, &mut recipe);
+        let (context, stores) = (connection.context(), &self.with);
         let text =
-            template::App { name: name.as_str(), host: &host, context, recipe: &recipe, stores: &self.with }.text();
+            template::App { name: name.as_str(), host: &host, context, secrets_file, recipe: &recipe, stores }.text();
         app::App::parse(&text).map_err(|mistakes| Failure::usage(format!("invalid app:\n{}", indented(&mistakes))))?;
 
         // The app file comes last, so that the command can be repeated after a failure.
-        let mut files = write_secrets(&folder, &recipe.secrets)?;
+        let mut files =
+            secrets_file.map(|file| secrets::write(&folder, file, &recipe)).transpose()?.unwrap_or_default();
+        let is_public = matches!(&recipe.server, Server::Files(dir, _) if dir == ".");
+        recipe
+            .notes
+            .extend(is_public.then(|| format!("every file here is public, unless `{}` lists it", ignore::FILE)));
         if !folder.0.join(ignore::FILE).exists() {
-            files.push(create(&folder, ignore::FILE, &template::ignore_text(&recipe))?);
+            // What git ignores in a site without a build is not meant to be public.
+            let of_git = folder.read(".gitignore").filter(|_| is_public).unwrap_or_default();
+            files.push(create(&folder, ignore::FILE, &(template::ignore_text(&recipe) + &of_git))?);
         }
         files.push(create(&folder, APP_FILE, &text)?);
         recipe.notes.iter().for_each(|text| note(format!("note: {text}")));
@@ -175,6 +177,19 @@ impl Init {
     }
 }
 
+/// The app's `secretsFile`, if it needs one. A Procfile keeps the `.env` that `narun up` has read without an app file.
+fn secrets_file(folder: &Folder, kind: Kind, recipe: &mut Recipe) -> Option<&'static str> {
+    if folder.has(".env") && kind == Kind::Procfile {
+        return Some(".env");
+    }
+    let file = (!recipe.secrets.is_empty() || folder.has(secrets::OWN_FILE)).then_some(secrets::OWN_FILE);
+    if folder.has(".env") {
+        let place = file.map_or_else(|| "a file that `secretsFile` names".to_owned(), |file| format!("`{file}`"));
+        recipe.notes.push(format!("the app does not get the values in `.env`; put those for production into {place}"));
+    }
+    file
+}
+
 /// Whether no public CA can certify a host.
 fn is_local(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || host.parse::<std::net::Ipv4Addr>().is_ok()
@@ -198,42 +213,10 @@ fn host_of(text: &str) -> Result<String, Failure> {
     })
 }
 
-/// Adds the secrets that the file lacks, and keeps it out of git. Returns the files that have changed.
-fn write_secrets(
-    folder: &Folder,
-    secrets: &std::collections::BTreeMap<&str, Option<String>>,
-) -> Result<Vec<&'static str>, Failure> {
-    let known = narun_spec::dotenv::parse(&folder.read(SECRETS_FILE).unwrap_or_default());
-    let known =
-        known.map_err(|mistakes| Failure::failed(format!("invalid `{SECRETS_FILE}`:\n{}", indented(&mistakes))))?;
-    let (mut lines, mut files) = (String::new(), Vec::new());
-    for (name, value) in secrets.iter().filter(|(name, _)| known.iter().all(|(other, _)| other != *name)) {
-        let mut random = [0; SECRET_LEN];
-        getrandom::fill(&mut random).map_err(Failure::failed)?;
-        lines += &format!("{name}={}\n", value.clone().unwrap_or_else(|| HEXLOWER.encode(&random)));
-    }
-    let rules = folder.read(".gitignore").unwrap_or_default();
-    let is_ignored =
-        rules.lines().any(|line| [SECRETS_FILE, ".env*", ".env.*"].contains(&line.trim().trim_start_matches('/')));
-    if !secrets.is_empty() && !is_ignored {
-        files.push(append(folder, ".gitignore", &format!("{SECRETS_FILE}\n"), 0o666)?);
-    }
-    if !lines.is_empty() {
-        files.push(append(folder, SECRETS_FILE, &lines, 0o600)?);
-    }
-    Ok(files)
-}
-
-fn append(folder: &Folder, name: &'static str, lines: &str, mode: u32) -> Result<&'static str, Failure> {
-    let is_open_line = folder.read(name).is_some_and(|text| !text.is_empty() && !text.ends_with('\n'));
-    let file = File::options().append(true).create(true).mode(mode).open(folder.0.join(name));
-    written(name, file.and_then(|mut file| write!(file, "{}{lines}", if is_open_line { "\n" } else { "" })))
-}
-
-fn create(folder: &Folder, name: &'static str, text: &str) -> Result<&'static str, Failure> {
+fn create(folder: &Folder, name: &str, text: &str) -> Result<String, Failure> {
     written(name, File::create_new(folder.0.join(name)).and_then(|mut file| file.write_all(text.as_bytes())))
 }
 
-fn written(name: &'static str, result: io::Result<()>) -> Result<&'static str, Failure> {
-    result.map(|()| name).map_err(|error| Failure::failed(format!("cannot write `{name}`: {error}")))
+fn written(name: &str, result: io::Result<()>) -> Result<String, Failure> {
+    result.map(|()| name.to_owned()).map_err(|error| Failure::failed(format!("cannot write `{name}`: {error}")))
 }

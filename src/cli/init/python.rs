@@ -1,6 +1,6 @@
 //! The recipe for a Python project. Pure.
 
-use super::recipe::{Project, Recipe, Server, Wanted, word};
+use super::recipe::{Project, READS_PORT, Recipe, Server, Wanted, word};
 
 /// The files in which a project without Django usually creates its application.
 const ENTRIES: [&str; 8] =
@@ -22,6 +22,12 @@ pub(super) fn recipe(project: &dyn Project, wanted: Wanted<'_>) -> Recipe {
         Some(settings) => django(project, &settings, wanted, &mut recipe),
         None => ENTRIES.iter().find_map(|file| application(project, file, &mut recipe)).unwrap_or_default(),
     };
+    if recipe.server == Server::Unknown
+        && let Some(file) = ENTRIES.iter().find(|file| project.read(file).is_some_and(|it| it.contains("PORT")))
+    {
+        recipe.server = Server::Command(format!("python3 {file}"));
+        recipe.notes.push(READS_PORT.to_owned());
+    }
     packages.retain(|name| !["requirements.txt", "pyproject.toml"].iter().any(|file| project.mentions(file, name)));
     let is_listed = !project.has("requirements.txt") && project.mentions("pyproject.toml", "\ndependencies");
     let source = match () {
@@ -85,7 +91,10 @@ fn application(project: &dyn Project, file: &str, recipe: &mut Recipe) -> Option
     }
     let factory = text.contains("def create_app(").then_some("create_app()");
     let name = variable("Flask").or_else(|| variable("create_app")).or(factory);
-    let name = name.or_else(|| (file == "wsgi.py").then_some("application"))?;
+    let name = name.or_else(|| (file == "wsgi.py").then_some("application"));
+    let is_defined =
+        |name: &&str| text.contains(&format!("\ndef {name}(")) || text.starts_with(&format!("def {name}("));
+    let name = name.or_else(|| ["application", "app"].into_iter().find(is_defined))?;
     (recipe.server, recipe.is_synchronous) = (Server::Command(format!("{GUNICORN} {}", target(name))), true);
     Some(text.contains("flask").then_some("flask").into_iter().chain(["gunicorn"]).collect())
 }

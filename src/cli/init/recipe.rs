@@ -76,11 +76,6 @@ pub(super) struct Wanted<'a> {
     pub(super) has_postgres: bool,
 }
 
-const DOCKERFILES: [&str; 2] = ["Dockerfile", "Containerfile"];
-
-/// The port of an image that declares none.
-const PORT_DEFAULT: u16 = 8080;
-
 /// Where a site without a build has its `index.html`.
 const SITE_FOLDERS: [&str; 6] = [".", "public", "dist", "_site", "site", "www"];
 
@@ -92,10 +87,10 @@ impl Kind {
     pub(super) fn is_in(self, project: &dyn Project) -> bool {
         let any = |paths: &[&str]| paths.iter().any(|path| project.has(path));
         match self {
-            Self::Dockerfile => any(&DOCKERFILES),
+            Self::Dockerfile => any(&super::image::DOCKERFILES),
             Self::Procfile => project.has("Procfile"),
             Self::Rails => project.has("Gemfile") && project.has("config.ru"),
-            Self::Python => any(&["manage.py", "requirements.txt", "pyproject.toml", "app.py", "wsgi.py"]),
+            Self::Python => any(&["manage.py", "requirements.txt", "pyproject.toml", "app.py", "main.py", "wsgi.py"]),
             Self::Go => project.has("go.mod"),
             Self::Rust => project.has("Cargo.toml"),
             Self::Node => project.has("package.json"),
@@ -109,7 +104,7 @@ impl Kind {
 
     pub(super) fn recipe(self, project: &dyn Project, wanted: Wanted<'_>) -> Result<Recipe, String> {
         let mut recipe = match self {
-            Self::Dockerfile => image(project, wanted),
+            Self::Dockerfile => super::image::recipe(project, wanted),
             Self::Procfile => return procfile(project, wanted),
             Self::Rails => rails(project, wanted),
             Self::Python => super::python::recipe(project, wanted),
@@ -133,45 +128,6 @@ impl Kind {
 
 fn site_folder(project: &dyn Project) -> Option<&'static str> {
     SITE_FOLDERS.into_iter().find(|folder| project.has(&format!("{folder}/index.html")))
-}
-
-fn image(project: &dyn Project, wanted: Wanted<'_>) -> Recipe {
-    let file = DOCKERFILES.into_iter().find(|file| project.has(file)).unwrap_or(DOCKERFILES[0]);
-    let text = project.read(file).unwrap_or_default();
-    let (port, mut recipe) = (exposed_port(&text), Recipe::default());
-    if port.is_none() {
-        recipe.notes.push(format!("`{file}` has no `EXPOSE`, so the program must listen on `$PORT`, {PORT_DEFAULT}"));
-        recipe.env.push(("PORT", PORT_DEFAULT.to_string()));
-    }
-    if Kind::Rails.is_in(project) {
-        recipe.secrets = rails_secrets(project);
-        recipe.volume = (text.contains("WORKDIR /rails") && !wanted.has_postgres).then_some("/rails/storage");
-    }
-    let is_synchronous = text.contains("gunicorn") && !text.contains("uvicorn");
-    Recipe { server: Server::Image(file, port.unwrap_or(PORT_DEFAULT)), is_synchronous, ..recipe }
-}
-
-/// The first port of the last stage that has one, or else that of a well-known base image.
-fn exposed_port(dockerfile: &str) -> Option<u16> {
-    let (mut values, mut port, mut is_new_stage) = (BTreeMap::new(), None, true);
-    for line in dockerfile.lines() {
-        let mut words = line.split(|it: char| it.is_whitespace() || it == '=').filter(|word| !word.is_empty());
-        match (words.next().unwrap_or_default().to_uppercase().as_str(), words.next(), words.next()) {
-            ("FROM", Some(base), _) => {
-                is_new_stage = true;
-                let name = base.rsplit('/').next().and_then(|it| it.split([':', '@']).next());
-                port = if matches!(name, Some("nginx" | "httpd" | "caddy")) { Some(80) } else { port };
-            }
-            ("ENV" | "ARG", Some(name), Some(value)) => drop(values.insert(name, value.trim_matches(['"', '\'']))),
-            ("EXPOSE", Some(given), _) if is_new_stage => {
-                let given = given.trim_end_matches("/tcp").trim_matches(['$', '{', '}', '"']);
-                let found = values.get(given).unwrap_or(&given).parse().ok();
-                (port, is_new_stage) = (found.or(port), found.is_none());
-            }
-            _ => {}
-        }
-    }
-    port
 }
 
 /// The commands of the Procfile, with the build of its language.
@@ -203,7 +159,7 @@ fn procfile(project: &dyn Project, wanted: Wanted<'_>) -> Result<Recipe, String>
     Ok(recipe)
 }
 
-fn rails_secrets(project: &dyn Project) -> BTreeMap<&'static str, Option<String>> {
+pub(super) fn rails_secrets(project: &dyn Project) -> BTreeMap<&'static str, Option<String>> {
     let key = project.read("config/master.key").map(|key| ("RAILS_MASTER_KEY", Some(key.trim().to_owned())));
     key.into_iter().chain([("SECRET_KEY_BASE", None)]).collect()
 }
@@ -289,21 +245,4 @@ pub(super) const READS_PORT: &str = "the program must listen on the port in the 
 pub(super) fn word(text: &str) -> String {
     let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "._-/:".contains(it));
     if is_plain { text.to_owned() } else { crate::ssh::destination::quoted(text) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_port_of_an_image_is_that_of_its_last_stage() {
-        for (dockerfile, port) in [
-            ("FROM node\r\nexpose 3000/tcp 9229\r\nEXPOSE 1", Some(3000)),
-            ("FROM node AS dev\nEXPOSE 5173\nFROM docker.io/library/nginx:1", Some(80)),
-            ("FROM a\nARG PORT=8000\nEXPOSE 53/udp\nEXPOSE ${PORT}", Some(8000)),
-            ("FROM a\n# EXPOSE 80", None),
-        ] {
-            assert_eq!(exposed_port(dockerfile), port, "{dockerfile}");
-        }
-    }
 }

@@ -2,8 +2,8 @@
 
 use clap::ValueEnum;
 
+use super::is_local;
 use super::recipe::{Recipe, Server};
-use super::{SECRETS_FILE, is_local};
 
 /// A part that `--with` adds.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -72,6 +72,7 @@ pub(super) struct App<'a> {
     pub(super) name: &'a str,
     pub(super) host: &'a str,
     pub(super) context: Option<&'a str>,
+    pub(super) secrets_file: Option<&'a str>,
     pub(super) recipe: &'a Recipe,
     pub(super) stores: &'a [Store],
 }
@@ -83,8 +84,8 @@ impl App<'_> {
             vec!["# `narun up` deploys this app. `narun spec schema --app` describes all fields.".to_owned()];
         lines.push(format!("name: {}", scalar(self.name)));
         lines.extend(self.context.map(|name| format!("context: {}", scalar(name))));
-        if !recipe.secrets.is_empty() {
-            lines.push(format!("secretsFile: {SECRETS_FILE}   # stored encrypted in the cluster; keep it out of git"));
+        if let Some(file) = self.secrets_file {
+            lines.push(format!("secretsFile: {file}   # stored encrypted in the cluster; keep it out of git"));
         }
         if let Some(runtime) = recipe.runtime {
             lines.push(format!("\n# The hosts need {runtime}. The build runs there once for each change."));

@@ -81,8 +81,9 @@ fn databases_get_passwords_and_nothing_is_overwritten() {
     let dir = project(&files);
     let app = init(dir.path(), "--with redis,postgres,redis").unwrap();
     let read = |name| fs::read_to_string(dir.path().join(name)).unwrap();
-    assert_eq!((&*read(".narunignore"), &*read(".gitignore")), ("own", "own\n.env.narun\n"));
-    assert_eq!(fs::metadata(dir.path().join(SECRETS_FILE)).unwrap().mode() & 0o777, 0o600);
+    assert_eq!((&*read(".narunignore"), &*read(".gitignore")), ("own", "own\n.env.narun*\n"));
+    assert_eq!(read(".dockerignore"), ".env.narun*\n");
+    assert_eq!(fs::metadata(dir.path().join(secrets::OWN_FILE)).unwrap().mode() & 0o777, 0o600);
     assert!(app.parts[1..].iter().all(|part| part.spec.volumes[0].backup.is_some() && part.spec.secrets().len() == 1));
     assert_eq!((app.parts.len(), app.secrets.len()), (3, 2));
     assert_ne!(app.secrets[0].1, app.secrets[1].1);
@@ -90,6 +91,20 @@ fn databases_get_passwords_and_nothing_is_overwritten() {
     assert_eq!(init(dir.path(), "").unwrap_err().code(), 1);
     fs::remove_file(dir.path().join(APP_FILE)).unwrap();
     assert_eq!(init(dir.path(), "--with postgres,redis").unwrap(), app);
+}
+
+#[test]
+fn a_procfile_keeps_its_variables() {
+    let dir = project(&[("Procfile", "web: ./web"), (".env", "API_KEY=real")]);
+    assert_eq!(init(dir.path(), "--with redis").unwrap().secrets.len(), 2);
+}
+
+#[test]
+fn a_site_does_not_publish_what_git_ignores() {
+    let dir = project(&[("index.html", ""), (".gitignore", "id_rsa")]);
+    init(dir.path(), "").unwrap();
+    let rules = ignore::Rules::parse(&fs::read_to_string(dir.path().join(ignore::FILE)).unwrap()).unwrap();
+    assert!(rules.excludes(Path::new("id_rsa"), false).is_some());
 }
 
 #[test]

@@ -25,6 +25,7 @@ use narun_client::Client;
 use narun_client::wire::Node;
 use narun_client::wire::states::NodeStatus;
 
+use crate::apps::file::context_in_folder;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
@@ -305,7 +306,9 @@ fn no_package(host: &Facts) -> Failure {
 fn context_name(given: Option<&str>, extended: Option<&str>, all: &Contexts, plan: &Plan) -> Result<String, Failure> {
     let has_cluster = |it: &Context| it.token.is_none() && plan.cluster.is_some() && it.cluster == plan.cluster;
     let same = all.contexts.iter().find(|(_, context)| has_cluster(context)).map(|(name, _)| name.as_str());
-    let name = given.or(extended).or(same).unwrap_or(CONTEXT_DEFAULT);
+    // A teammate's checkout names the context that its app expects.
+    let expected = context_in_folder().ok().flatten().filter(|it| check_name(it).is_ok() && all.get(it).is_err());
+    let name = given.or(extended).or(same).or(expected.as_deref()).unwrap_or(CONTEXT_DEFAULT);
     match extended.is_some() || all.contexts.get(name).is_none_or(has_cluster) {
         true => Ok(name.to_owned()),
         false => Err(Failure::failed(format!("the context `{name}` exists, and does not lead to these hosts"))

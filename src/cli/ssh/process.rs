@@ -81,17 +81,18 @@ impl Process {
             child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take()).expect("all three are pipes");
         let (asks, mut asked) = mpsc::channel(1);
         let shown = tokio::spawn(show_errors(errors, destination.to_string(), asks, prompts));
-        let (mut output, mut has_answered) = (BufReader::new(output), false);
+        let (mut output, mut answers) = (BufReader::new(output), 0);
         let greeting = {
             let mut greeting = std::pin::pin!(greeting(&mut output));
             loop {
                 tokio::select! {
                     greeting = &mut greeting => break greeting?,
                     Some(()) = asked.recv() => {
-                        if std::mem::replace(&mut has_answered, true) {
+                        // `sudo` asks again after a wrong password, until it gives up.
+                        if answers > 0 {
                             PASSWORDS.lock().remove(destination);
-                            return Err(io::Error::other("`sudo` has rejected the password"));
                         }
+                        answers += 1;
                         input.write_all(password(destination, prompts)?.as_bytes()).await?;
                     }
                     () = tokio::time::sleep(READY_WITHIN) => return Err(io::ErrorKind::TimedOut.into()),
@@ -101,6 +102,7 @@ impl Process {
         if let Some(greeting) = greeting {
             return Ok(Self { input, output, greeting, child });
         }
+        PASSWORDS.lock().remove(destination);
         let status = child.wait().await?;
         // A shared connection of `ssh` can keep standard error open.
         drop(tokio::time::timeout(Duration::from_secs(1), shown).await);

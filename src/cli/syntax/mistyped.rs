@@ -14,8 +14,8 @@ use crate::local::node::CLIENT_ONLY;
 const FILE_OPTIONS: [&str; 3] = ["-f", "--file", "--filename"];
 
 /// Commands of other tools and their narun equivalents.
-const OTHER_WORDS: [(&[&str], &str); 16] = [
-    (&["ps", "ls", "list", "get", "services", "top"], "service list"),
+const OTHER_WORDS: [(&[&str], &str); 19] = [
+    (&["ps", "ls", "list", "get", "services", "top", "stats"], "service list"),
     (&["rm", "delete", "purge"], "service delete NAME"),
     (&["describe", "inspect", "show", "info"], "service info NAME"),
     (&["restart"], "service restart NAME"),
@@ -26,6 +26,9 @@ const OTHER_WORDS: [(&[&str], &str); 16] = [
     (&["run", "apply", "create"], "deploy"),
     (&["login", "use", "contexts"], "context"),
     (&["install", "bootstrap"], "setup USER@HOST"),
+    (&["launch", "new"], "init"),
+    (&["destroy"], "down APP"),
+    (&["ssh", "shell", "console"], "exec"),
     (&["nodes", "members"], "node list"),
     (&["drain"], "node drain NAME"),
     (&["uncordon"], "node uncordon NAME"),
@@ -51,6 +54,11 @@ pub(crate) fn explained(root: &Command, error: clap::Error, words: &[OsString]) 
             text(ContextKind::InvalidArg).map(|option| option_of_deploy(option, text(ContextKind::SuggestedArg)))
         }
         ErrorKind::MissingRequiredArgument if is_deploy => specification_among(words).or_else(|| lone_argument(words)),
+        ErrorKind::UnknownArgument if text(ContextKind::InvalidArg) == Some("--env") => {
+            Some(Failure::usage("this command has no `--env`").hint(
+                "`narun up --env NAME` deploys the app `APP-NAME`; other commands take that name, and `--context`",
+            ))
+        }
         ErrorKind::UnknownArgument => {
             text(ContextKind::InvalidArg).and_then(|word| service_of_node_command(words, word))
         }
@@ -180,6 +188,7 @@ mod tests {
             ("narun deploy nginx:latest", "--image nginx:latest`"),
             ("narun deploy --name web --port 80 ./web", "`ports`"),
             ("narun stop web", "`narun service stop web`"),
+            ("narun down shop --env staging", "`APP-NAME`"),
             ("narun login", "`narun context`"),
             ("narun top", "did you mean `narun service list`?"),
             ("narun stauts", "did you mean `narun status`?"),

@@ -26,7 +26,7 @@ use super::{FILES_NAME, NetworkError, failed};
 use crate::keeper::KeeperDir;
 
 /// The prefix of the name of the link to the other host. Rules for the links of instances must not match it.
-pub(super) const OUTSIDE_PREFIX: &str = "nrprobe";
+pub const OUTSIDE_PREFIX: &str = "nrprobe";
 
 /// The file that names the blocked traffic, while there is any.
 const VERDICT_NAME: &str = "firewall";

@@ -49,7 +49,7 @@ use narun_core::temporary;
 use narun_sys::cause::{Cause, why};
 
 use crate::keeper::socket::Socket;
-pub use firewall::blocked_traffic;
+pub use firewall::{OUTSIDE_PREFIX, blocked_traffic};
 pub(crate) use handle::NetworkHandle;
 use watchdog::Watchdog;
 
