@@ -29,11 +29,11 @@ mkdir ~/site && cd ~/site && echo welcome >index.html
 
 for package in '' "$folder"/*.tar.gz "$folder"/*.deb; do
     echo "--> setup with ${package:-its own binary}"
-    "$narun" setup deploy@localhost ${package:+--package "$package"} || fail setup
+    "$narun" setup deploy@127.0.0.1 ${package:+--package "$package"} || fail setup
     systemctl is-enabled narun.service || fail "the service does not start at boot"
     "$narun" up || fail up
     systemctl restart narun.service
-    "$narun" setup deploy@localhost || fail "a second setup"
+    "$narun" setup deploy@127.0.0.1 || fail "a second setup"
     [[ $(page) == *welcome* ]] || fail "the site is not served"
 
     narun stop
