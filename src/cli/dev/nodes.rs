@@ -65,7 +65,7 @@ impl Nodes {
         for number in 2..=count {
             let created = self.command(1, &["ticket", "create"]).output().await.map_err(Failure::failed)?;
             // Other users can read a command line.
-            let mut join = self.command(number, &["join", "--http", "off"]);
+            let mut join = self.command(number, &["join", "127.0.0.1", "--http", "off"]);
             join.env("NARUN_TOKEN", String::from_utf8_lossy(&created.stdout).trim());
             self.launch(number, join).await?;
         }
