@@ -1,6 +1,7 @@
 //! Tests with real processes, sockets and files.
 
 mod api;
+mod app_names;
 mod apps;
 mod backups;
 mod belonging;

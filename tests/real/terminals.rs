@@ -100,7 +100,7 @@ fn a_command_runs_beside_an_instance_of_any_node() {
 
     third.run(&["exec", "web-0", "--", "nosuchprogram"]).refused(125, &["nosuchprogram"]);
     third.run(&["exec", "web-7", "--", "true"]).refused(125, &["`web-7` is not running"]);
-    third.run(&["exec", "web", "--", "true"]).refused(125, &["is a service", "web-0"]);
+    third.ok(&["exec", "web", "--", "true"]);
     third.run(&["exec", "nothing-0", "--", "true"]).refused(125, &["no instance or job"]);
 
     // The command exits with its client, and the instance keeps running.

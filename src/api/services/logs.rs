@@ -15,7 +15,7 @@ use narun_core::proxy::{PROXY_SERVICE, proxy_instance};
 use narun_core::refusal::Refusal;
 use narun_crdt::access::Named;
 use narun_engine::access::{Affected, Object, authorize};
-use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance, requested_service};
+use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, combine, parse_instance, requested_service};
 
 use super::runs::{self, Seen};
 use crate::jobs::lookup::find;
@@ -44,11 +44,14 @@ pub(crate) async fn query(
         (query.since_ns, query.tail) = (Some(last.saturating_sub(MARGIN_NS)), None);
     }
     let (access, is_visible) = (state.access.clone(), visible(&state, &query).await?);
-    let unknown = named(&query).next().cloned();
+    let parts = parts_of(&state, &query);
+    let unknown = named(&query).next().cloned().filter(|_| parts.is_empty());
     let unknown =
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
     // Logs outlive their service, so an unknown service gets a notice and not an error.
-    let notice = unknown.map(|name| LogEvent::Notice { message: no_service(&state, &name) });
+    let notice = unknown.map(|name| LogEvent::Notice {
+        message: format!("no service `{name}` in the catalog; showing its retained output, if any"),
+    });
     // 0.4.0 and 0.13.0 ignore unknown keys, so a mistaken filter gets a notice too.
     let ignored = Some(unknown_keys::<wire::Logs>(&uri)).filter(|keys| !keys.is_empty()).map(|keys| {
         let message = format!("ignoring the unknown filter `{}`; `app` selects a service", keys.join("`, `"));
@@ -58,7 +61,14 @@ pub(crate) async fn query(
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
     let over = CancellationToken::new();
     let (seen, shown) = watch::channel(Seen::default());
-    let items = state.logs.query(query, over.clone())?.filter(move |item| std::future::ready(is_visible(item)));
+    let of_part = |part| match query.requests_of {
+        Some(_) => LogQuery { requests_of: Some(part), ..query.clone() },
+        None => LogQuery { service: Some(part), ..query.clone() },
+    };
+    // A deleted service may have had the app's name.
+    let queries = parts.into_iter().map(of_part).chain([query.clone()]);
+    let streams = queries.map(|query| state.logs.query(query, over.clone())).collect::<Result<_, _>>()?;
+    let items = combine(streams, query.follow).filter(move |item| std::future::ready(is_visible(item)));
     let items = items.filter_map(move |item| {
         seen.send_if_modified(|seen| seen.take(&item));
         std::future::ready(event_of(item))
@@ -82,17 +92,14 @@ pub(crate) async fn query(
     Ok(form.answer(pieces, (ending, access), |message| LogEvent::Notice { message }))
 }
 
-/// The notice for a name that is not a service, but may be an app.
-fn no_service(state: &ApiState, name: &ServiceName) -> String {
+/// The parts of the app that a query names in place of a service.
+fn parts_of(state: &ApiState, query: &LogQuery) -> Vec<ServiceName> {
     let view = state.node.view();
-    let apps = view.apps.all.values().filter(|app| app.name.as_str() == name.as_str());
-    let parts = apps.flat_map(|app| &app.current.revision.parts).map(|part| part.service.as_str());
-    let parts: Vec<String> =
-        parts.filter(|part| state.access.covers(Named::Service, part)).map(|part| format!("`{part}`")).collect();
-    match parts.is_empty() {
-        true => format!("no service `{name}` in the catalog; showing its retained output, if any"),
-        false => format!("`{name}` is an app; name one of its services: {}", parts.join(", ")),
-    }
+    let name = query.requests_of.as_ref().or(query.service.as_ref()).map(ServiceName::as_str);
+    let name = name.filter(|name| view.service(name).is_none());
+    let apps = view.apps.all.values().filter(|app| Some(app.name.as_str()) == name);
+    let parts = apps.flat_map(|app| &app.current.revision.parts).map(|part| &part.service);
+    parts.filter(|part| state.access.covers(Named::Service, part.as_str())).cloned().collect()
 }
 
 /// The services that a query names, except the proxy.

@@ -8,9 +8,12 @@ mod builder;
 mod compose;
 pub(crate) mod file;
 mod for_dev;
+pub(crate) mod names;
 mod ports;
 mod report;
+pub(crate) mod restart;
 mod secrets;
+pub(crate) mod status;
 mod text;
 pub(crate) mod up;
 mod wait;
@@ -39,6 +42,7 @@ pub(crate) enum App {
     Info(Info),
     #[command(name = "rollback")]
     RollBack(RollBack),
+    Restart(restart::Restart),
     /// Delete an app, like `narun down`
     #[command(alias = "down", after_long_help = "Example:\n  narun app delete shop")]
     Delete(Down),
@@ -57,9 +61,9 @@ pub(crate) struct List {}
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun app info shop")]
 pub(crate) struct Info {
-    /// Name of the app
+    /// Name of the app [default: that of this folder]
     #[arg(value_name = "APP")]
-    app_name: String,
+    app_name: Option<String>,
 }
 
 /// Return all parts of an app to an earlier revision
@@ -70,9 +74,9 @@ pub(crate) struct Info {
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun app rollback shop\n  narun app rollback shop 12")]
 pub(crate) struct RollBack {
-    /// Name of the app
+    /// Name of the app [default: that of this folder]
     #[arg(value_name = "APP")]
-    app_name: String,
+    app_name: Option<String>,
     /// Revision to return to [default: the last healthy one that differs]
     revision: Option<u32>,
     /// Also restore the values that the app's secrets had in that revision
@@ -91,9 +95,9 @@ pub(crate) struct RollBack {
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun down shop\n  narun down shop --keep-data -y")]
 pub(crate) struct Down {
-    /// Name of the app
+    /// Name of the app [default: that of this folder]
     #[arg(value_name = "APP")]
-    app_name: String,
+    app_name: Option<String>,
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -116,13 +120,23 @@ impl App {
                 let rows: Vec<text::Row> = client.apps().await?.into_iter().map(text::Row::of).collect();
                 output.answer(&rows, || text::list(&rows))
             }
+            Self::Restart(restart) => restart.run(connection, &client, output).await,
             Self::Info(Info { app_name }) => {
+                let app_name = names::app_or_own(app_name)?;
                 let (app, history) = (client.app(&app_name).await?, client.app_history(&app_name).await?);
                 let value = json!({ "app": app.app, "revision": app.revision, "parts": app.parts, "history": history });
                 output.answer(&value, || text::info(&app, &history))
             }
             Self::Delete(down) => down.run(connection, output).await,
-            Self::RollBack(RollBack { app_name, revision, with_secrets, yes }) => {
+            Self::RollBack(RollBack { mut app_name, mut revision, with_secrets, yes }) => {
+                // A lone number is a revision, unless an app has that name.
+                if let (Some(name), None) = (&app_name, revision)
+                    && let (Ok(number), Ok(own)) = (name.parse(), names::app_or_own(None))
+                    && names::found(client.app_history(name).await)?.is_none()
+                {
+                    (app_name, revision) = (Some(own), Some(number));
+                }
+                let app_name = names::app_or_own(app_name)?;
                 if with_secrets && !Feature::SafeDeploys.is_in(&client.version().await?.version) {
                     let text = "the node runs a version of narun that cannot restore secrets";
                     return Err(Failure::failed(text).hint("upgrade all nodes first"));
@@ -146,7 +160,8 @@ impl App {
 
 impl Down {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let (client, app) = (connection.client()?, &self.app_name);
+        let app = &names::app_or_own(self.app_name.clone())?;
+        let client = connection.client()?;
         let wanted = ImpactWanted::new(Operation::DeleteApp, app);
         if self.dry_run {
             return impact::dry_run(&client, &wanted, output).await;

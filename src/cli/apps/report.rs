@@ -89,7 +89,11 @@ async fn last_run(client: &Client, service: &str) -> Option<String> {
 
 /// The URLs of an app's routes. Only those for this computer have the ingress port, which a load balancer would hide.
 pub(super) async fn urls(client: &Client, revised: &AppRevised) -> Vec<String> {
-    let mut routes: Vec<_> = specs(revised).flat_map(|spec| spec.traffic.routes).collect();
+    urls_of(client, specs(revised)).await
+}
+
+pub(super) async fn urls_of(client: &Client, specs: impl Iterator<Item = ServiceSpec>) -> Vec<String> {
+    let mut routes: Vec<_> = specs.flat_map(|spec| spec.traffic.routes).collect();
     // Under `narun dev`, the real domains lead to production.
     if MAIN_HOSTS.iter().all(|host| routes.iter().any(|route| route.host == *host)) {
         routes.retain(|route| is_local(&route.host) && route.host != MAIN_HOSTS[1]);

@@ -49,16 +49,21 @@ pub(super) fn list(rows: &[Row]) -> String {
     table(["APP", "REVISION", "TAG", "OUTCOME", "PARTS", "READY", "BY", "AT"], rows.iter().map(row))
 }
 
-pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
+/// The current revision and its parts.
+pub(super) fn parts(app: &App) -> String {
     let AppRevision { revision, tag, outcome, .. } = &app.revision;
     let outcome = condition(outcome, failing(&app.parts));
-    let mut out = format!("App {}: revision {revision} (tag {}), {outcome}\n\n", app.app, one_line(tag));
+    let out = format!("App {}: revision {revision} (tag {}), {outcome}\n\n", app.app, one_line(tag));
     let part = |part: &AppPart| {
         let ready = if part.desired > 0 { format!("{}/{}", part.ready, part.desired) } else { "-".to_owned() };
         let (mode, state, reasons) = (or_dash(&part.mode), part.state.to_string(), part.reasons.join("; "));
         [part.service.clone(), mode, or_dash(&part.tag), state, ready, reasons]
     };
-    out += &table(["SERVICE", "MODE", "TAG", "STATE", "READY", "NOTE"], app.parts.iter().map(part));
+    out + &table(["SERVICE", "MODE", "TAG", "STATE", "READY", "NOTE"], app.parts.iter().map(part))
+}
+
+pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
+    let mut out = parts(app);
     let revision = |one: &AppRevision| {
         let cause = one.like.map_or_else(|| one.cause.clone(), |like| format!("{} to {like}", one.cause));
         let commit = one.commit.as_deref().map(short_commit);

@@ -1,12 +1,16 @@
 //! `narun events`: the cluster's event stream. Wiring.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use chrono::Utc;
 use clap::Args;
 use futures::StreamExt;
 
+use narun_client::Client;
 use narun_client::wire::events::{self, Event, EventLine};
 
 use crate::access::audit::since;
+use crate::apps::names::{self, Named};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note, plain};
@@ -24,6 +28,7 @@ use crate::console::words;
 #[command(after_long_help = "\
 Examples:
   narun events --since 1h
+  narun events shop -f
   narun events -f --type node,instance-out-of-memory
   narun events -f -o json
 
@@ -33,6 +38,9 @@ instance-started, instance-exited, instance-out-of-memory, instance-backing-off,
 slot-claimed, slot-skipped, slot-missed, run-ended, job-ended; and for each of secret, file, token and ticket
 secret-changed and secret-deleted.")]
 pub(crate) struct Events {
+    /// Show only the events of this app or service
+    #[arg(value_name = "NAME")]
+    service: Option<String>,
     /// Keep printing new events
     #[arg(short, long)]
     follow: bool,
@@ -56,10 +64,17 @@ impl Events {
             Some(_) => None,
             None => Some(since(&self.since, Utc::now())?),
         };
-        let wanted =
-            events::Events { after: self.after, since_ms, kind: self.kind, follow: self.follow, last: self.last };
-        let mut lines = connection.client()?.events(&wanted).await?;
-        let mut last = None;
+        let client = connection.client()?;
+        let mut filter = match self.service {
+            Some(name) => Some(Filter::of(&client, name).await?),
+            None => None,
+        };
+        // The node would count the events of others too, so the last ones wait here until the history is complete.
+        let mut limit = self.last.filter(|_| filter.is_some());
+        let last = self.last.filter(|_| filter.is_none());
+        let wanted = events::Events { after: self.after, since_ms, kind: self.kind, follow: self.follow, last };
+        let mut lines = client.events(&wanted).await?;
+        let (mut last, mut waiting) = (None, VecDeque::new());
         while let Some(line) = lines.next().await {
             let continues = |failure: Failure| match &last {
                 Some(id) => failure.hint(format!("resume with `narun events -f --after {id}`")),
@@ -67,24 +82,72 @@ impl Events {
             };
             match line.map_err(|error| continues(error.into()))? {
                 EventLine::Event(event) => {
-                    match output.json {
-                        true => output.line(&event)?,
-                        false => output.bytes(plain(&text(&event)).as_bytes())?,
+                    last = Some(event.id.clone());
+                    if let Some(filter) = &mut filter
+                        && !filter.accepts(&client, &event).await?
+                    {
+                        continue;
                     }
-                    last = Some(event.id);
+                    waiting.push_back(event);
+                    if limit.is_some_and(|limit| waiting.len() as u64 > limit) {
+                        waiting.pop_front();
+                    }
                 }
                 EventLine::Missed { events: Some(events) } => note(format!("{events} events have been discarded")),
                 EventLine::Missed { events: None } => {
                     note("the node was down at this point: other nodes may have more events");
                 }
                 EventLine::Notice { message } => note(message),
-                EventLine::Live | EventLine::End => {}
+                EventLine::Live | EventLine::End => limit = None,
+            }
+            while let Some(event) = limit.is_none().then(|| waiting.pop_front()).flatten() {
+                match output.json {
+                    true => output.line(&event)?,
+                    false => output.bytes(plain(&text(&event)).as_bytes())?,
+                }
             }
             if self.follow {
                 output.flush()?;
             }
         }
         Ok(())
+    }
+}
+
+/// Selects the events of a service, or of an app with its parts and secrets.
+struct Filter {
+    /// The app, and the revision whose parts are known.
+    app: Option<(String, u32)>,
+    services: BTreeSet<String>,
+}
+
+impl Filter {
+    async fn of(client: &Client, name: String) -> Result<Self, Failure> {
+        Ok(match names::resolve(client, name).await? {
+            Named::Service(name) => {
+                if names::found(client.service(&name).await)?.is_none() {
+                    note(format!("note: there is no app or service `{name}` now"));
+                }
+                Self { app: None, services: [name].into() }
+            }
+            Named::App(app) => Self {
+                app: Some((app.app, app.revision.revision)),
+                services: app.parts.into_iter().map(|part| part.service).collect(),
+            },
+        })
+    }
+
+    async fn accepts(&mut self, client: &Client, event: &Event) -> Result<bool, Failure> {
+        let is_of_service = event.service.as_ref().is_some_and(|name| self.services.contains(name));
+        let Some((app, known)) = &mut self.app else { return Ok(is_of_service) };
+        let is_of_app = event.kind.starts_with("app-") && event.subject == *app;
+        if let Some(revision) = event.revision.filter(|revision| is_of_app && revision > known) {
+            *known = revision;
+            let parts = names::found(client.app(app).await)?.into_iter().flat_map(|app| app.parts);
+            self.services.extend(parts.map(|part| part.service));
+        }
+        let is_of_secret = event.kind.starts_with("secret-") && event.subject.starts_with(&format!("{app}."));
+        Ok(is_of_service || is_of_app || is_of_secret)
     }
 }
 

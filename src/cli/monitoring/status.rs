@@ -6,6 +6,7 @@ use narun_client::wire;
 use narun_client::wire::cron::{Ledger, LeftoverRun, Voter};
 use narun_client::wire::states::{NodeStatus, ServiceMode};
 
+use crate::apps;
 use crate::cluster::node_text;
 use crate::connection::Connection;
 use crate::console::escape::fields;
@@ -19,9 +20,17 @@ use crate::console::words;
 /// Cron scheduling is active while the ledger has a leader and a majority of its voters is reachable; otherwise the
 /// reason is shown. JSON keys: node, key, cluster, boot, version, nodes, services, leftover_runs (service,
 /// run_id, node), problems, cron_fires, network, ledger (voters, learners, leader, quorum, in_reach, fires, why).
+///
+/// For an app, shows its parts, its URLs, and the problems that concern it. JSON keys: app, revision, parts, urls,
+/// problems.
 #[derive(Args, Debug)]
-#[command(after_long_help = "Examples:\n  narun status\n  narun status --check >/dev/null || alert")]
+#[command(
+    after_long_help = "Examples:\n  narun status\n  narun status shop\n  narun status --check >/dev/null || alert"
+)]
 pub(crate) struct Status {
+    /// Show only this app
+    #[arg(value_name = "APP")]
+    app_name: Option<String>,
     /// Exit with code 1 if there is a problem, for monitoring
     #[arg(long)]
     check: bool,
@@ -29,9 +38,15 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let status = connection.client()?.status().await?;
-        output.answer(&status, || text(&fields(&status)))?;
-        match status.problems.len() {
+        let client = connection.client()?;
+        let problems = if let Some(name) = &self.app_name {
+            apps::status::show(&client, &client.app(name).await?, output).await?
+        } else {
+            let status = client.status().await?;
+            output.answer(&status, || text(&fields(&status)))?;
+            status.problems.len()
+        };
+        match problems {
             0 => Ok(()),
             _ if !self.check => Ok(()),
             count => output.flush().and_then(|()| Err(Failure::failed(words::count(count, "problem")))),
@@ -89,22 +104,23 @@ fn text(status: &wire::Status) -> String {
     }
     out.push('\n');
 
-    if status.problems.is_empty() {
-        out += "No problems\n";
-    } else {
-        out += "Problems\n";
-        for problem in &status.problems {
-            out += &format!("  {}: {}\n", problem.subject, problem.message);
-            if !problem.hint.is_empty() {
-                out += &format!("    {}\n", problem.hint);
-            }
-        }
-    }
+    out += &problems_text(&status.problems);
     if !status.network.is_empty() {
         out += "\nNetwork errors since this node started\n";
         for (name, count) in &status.network {
             let note = if name.starts_with("strangers_") { " (from non-members, such as removed nodes)" } else { "" };
             out += &format!("  {name}: {count}{note}\n");
+        }
+    }
+    out
+}
+
+pub(crate) fn problems_text(problems: &[wire::Problem]) -> String {
+    let mut out = if problems.is_empty() { "No problems\n" } else { "Problems\n" }.to_owned();
+    for problem in problems {
+        out += &format!("  {}: {}\n", problem.subject, problem.message);
+        if !problem.hint.is_empty() {
+            out += &format!("    {}\n", problem.hint);
         }
     }
     out

@@ -38,6 +38,9 @@ impl Why {
         }
         let client = connection.client()?;
         let (status, services) = (client.status().await?, client.services().await?);
+        if status.nodes.iter().all(|node| node.name != self.thing) {
+            self.thing = crate::apps::names::service(&client, self.thing).await?;
+        }
         let cron =
             services.iter().find(|service| service.service == self.thing && service.revision.mode == ServiceMode::Cron);
         let history = match cron {

@@ -2,8 +2,12 @@
 
 use clap::{ArgAction, Args};
 
+use narun_client::Client;
 use narun_client::wire::sessions::NewExec;
+use narun_client::wire::states::{InstanceState, NodeStatus, ServiceMode};
+use narun_core::logs::parse_instance;
 
+use crate::apps::names::{self, Named};
 use crate::connection::Connection;
 use crate::console::attach::{self, AttachOptions, End};
 use crate::console::failure::Failure;
@@ -23,12 +27,13 @@ const EXIT_NARUN_FAILED: u8 = 125;
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun exec web-0 -- sh
+  narun exec web -- sh
   narun exec db-0 -- pg_dump shop > shop.sql
   tar c site | narun exec web-1 -- tar x -C public
   narun exec 3fa9c1 -- ps aux                      in a running job")]
 pub(crate) struct Exec {
-    /// Instance name, such as `web-0`, or a job ID or prefix
+    /// Instance, such as `web-0`, or a job ID or prefix. For a service, one of its ready instances is chosen; for an
+    /// app, one of its part `web`
     #[arg(value_name = "INSTANCE")]
     instance: String,
     /// Command and its arguments
@@ -74,7 +79,9 @@ impl Exec {
         let attach_options =
             AttachOptions { has_terminal, takes_input: true, awaits_end: true, ..AttachOptions::default() };
         let done = async {
-            let line = connection.client()?.exec_as(new, self.user).await?;
+            let client = connection.client()?;
+            choose_instance(&client, &mut new).await?;
+            let line = client.exec_as(new, self.user).await?;
             attach::stay_attached(line, attach_options).await
         };
         match done.await {
@@ -88,4 +95,44 @@ impl Exec {
             Err(other) => Err(other),
         }
     }
+}
+
+/// Replaces the name of a service, an app or a part with that of an instance. The node judges every other name.
+async fn choose_instance(client: &Client, new: &mut NewExec) -> Result<(), Failure> {
+    let name = new.instance.clone();
+    if let Some(instance) = parse_instance(&name) {
+        let service = names::service(client, instance.service.to_string()).await?;
+        if names::found(client.service(&service).await)?.is_some() {
+            new.instance = format!("{service}-{}", instance.index);
+            return Ok(());
+        }
+    }
+    let service = match names::resolve(client, name.clone()).await? {
+        Named::Service(service) => service,
+        Named::App(app) => {
+            let parts: Vec<_> = app.parts.iter().filter(|part| part.mode == Some(ServiceMode::Service)).collect();
+            let main = parts.iter().find(|part| part.name == "web" || parts.len() == 1);
+            main.map(|part| part.service.clone()).ok_or_else(|| {
+                let parts: Vec<_> = parts.iter().map(|part| format!("`{}`", part.service)).collect();
+                Failure::failed(format!("the app `{name}` has no part `web`"))
+                    .hint(format!("name one of {}", parts.join(", ")))
+            })?
+        }
+    };
+    // A key such as `db` can also be the prefix of a job's ID.
+    let is_hex = name.chars().all(|it| it.is_ascii_hexdigit());
+    if service != name && is_hex && client.job(&name).await.is_ok() {
+        return Ok(());
+    }
+    let Some(found) = names::found(client.service(&service).await)? else { return Ok(()) };
+    let running = found.instances.into_iter().filter(|it| it.state == InstanceState::Running);
+    let here = running.filter(|it| new.node.as_ref().is_none_or(|node| *node == it.node));
+    let is_alive = |status: &NodeStatus| *status == NodeStatus::Alive;
+    let best =
+        here.min_by_key(|it| (!is_alive(&it.node_status), !it.ready, !it.current, it.index)).ok_or_else(|| {
+            Failure::failed(format!("`{service}` has no running instance"))
+                .hint(format!("`narun why {service}` shows the cause"))
+        })?;
+    (new.instance, new.node) = (best.instance, Some(best.node));
+    Ok(())
 }

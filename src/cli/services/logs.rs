@@ -15,6 +15,7 @@ use narun_core::logs::{TAIL_MAX, parse_instance};
 use narun_core::proxy::PROXY_SERVICE;
 use narun_core::reason::Reason;
 
+use crate::apps::names;
 use crate::connection::Connection;
 use crate::console::escape::{self, log_line};
 use crate::console::failure::Failure;
@@ -42,7 +43,7 @@ Examples:
   narun logs --run 3fa9c1d2e0
   narun logs --node n2 --raw | jq -r .message")]
 pub(crate) struct Logs {
-    /// Show only this service
+    /// Show only this service or app
     #[arg(conflicts_with = "app")]
     service: Option<String>,
     /// Same as the SERVICE argument
@@ -85,13 +86,16 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let query = self.query(Utc::now())?;
+        let mut query = self.query(Utc::now())?;
         let form = match (self.raw || output.json, std::io::IsTerminal::is_terminal(&std::io::stdout())) {
             (true, _) => Form::Raw,
             (false, true) => Form::Terminal,
             (false, false) => Form::Plain,
         };
         let client = connection.client()?;
+        if let Some(name) = query.app.take() {
+            query.app = Some(names::service(&client, name).await?);
+        }
         let mut events = client.logs(&query).await?;
         let (mut open, mut has_lines) = (OpenLines::default(), false);
         let mut unreached = BTreeSet::new();
@@ -180,6 +184,9 @@ async fn check_service(client: &Client, query: &wire::Logs) -> Result<(), Failur
         Err(error) if error.is_not_found() => error,
         _ => return Ok(()),
     };
+    if names::found(client.app(service.as_str()).await)?.is_some() {
+        return Ok(());
+    }
     // The filters may have excluded all output of a deleted service.
     let unfiltered = wire::Logs { app: Some(service.to_string()), tail: Some(1), ..wire::Logs::default() };
     let mut events = client.logs(&unfiltered).await?;

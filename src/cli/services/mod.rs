@@ -20,6 +20,7 @@ use narun_client::{Client, ClientError};
 use narun_describe::slots;
 use narun_spec::RunMode;
 
+use crate::apps::{names, restart};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
@@ -229,8 +230,25 @@ pub(crate) struct Scale {
 }
 
 impl Service {
-    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+    /// The name of the service, unless the command is also about services that do not exist.
+    fn existing(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Info(Info { service })
+            | Self::Endpoints(Endpoints { service })
+            | Self::Start(Start { service, .. })
+            | Self::Stop(Stop { service, .. })
+            | Self::Restart(Restart { service, .. })
+            | Self::Reload(Reload { service })
+            | Self::Scale(Scale { service, .. }) => Some(service),
+            _ => None,
+        }
+    }
+
+    pub(crate) async fn run(mut self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
+        if let Some(name) = self.existing() {
+            *name = names::service(&client, std::mem::take(name)).await?;
+        }
         match self {
             Self::List(List {}) => {
                 let services = client.services().await?;
@@ -289,7 +307,13 @@ impl Service {
                 restart.now(&client, output).await
             }
             Self::Restart(Restart { service, wait, .. }) => {
-                let revised = client.restart_service(&service).await?;
+                let revised = match client.restart_service(&service).await {
+                    Err(error) if error.is_not_found() => match names::found(client.app(&service).await)? {
+                        Some(app) => return restart::restart(connection, &client, output, &app, wait).await,
+                        None => return Err(error.into()),
+                    },
+                    revised => revised?,
+                };
                 finish(connection, &client, output, &revised, wait, "restarted").await
             }
             Self::Reload(Reload { service }) => {

@@ -23,7 +23,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
 const SYNONYMS: [&[&str]; 4] = [&["list", "ls"], &["delete", "remove", "rm"], &["info", "show"], &["create", "add"]];
 
 const FIRST_STEPS: &str = "\
-From servers to a URL:
+Example, from servers to a URL:
   narun setup root@a root@b root@c
   narun init --host shop.example.com
   narun up";

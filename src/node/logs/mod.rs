@@ -9,6 +9,7 @@
 //! A slow reader slows only itself: every stream is pulled, and tasks are connected by short bounded queues.
 
 pub mod changes;
+mod combine;
 pub mod copies;
 pub mod disk;
 pub mod gather;
@@ -26,6 +27,8 @@ use futures::stream::BoxStream;
 
 use narun_core::ids::{InstanceId, NodeName, RunId, ServiceName, job_digits};
 pub use narun_core::logs::{TAIL_MAX, parse_instance};
+
+pub use combine::combine;
 use narun_core::proxy::PROXY_SERVICE;
 
 /// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few

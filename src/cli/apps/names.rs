@@ -1,0 +1,69 @@
+//! What a name on the command line stands for, given the app of the current folder. Wiring.
+//!
+//! A service precedes an app, and an app precedes a part's key, so a name keeps the meaning that it has elsewhere.
+
+use std::path::Path;
+
+use narun_client::wire::apps::App;
+use narun_client::{Client, ClientError};
+use narun_spec::app::Variant;
+use narun_spec::app::compose::Deployed;
+
+use super::compose::ComposeArgs;
+use super::file::{AppFile, Found};
+use crate::console::failure::Failure;
+
+pub(crate) enum Named {
+    /// It may not exist.
+    Service(String),
+    App(Box<App>),
+}
+
+/// The name of the app that `narun up` would deploy from the current folder.
+fn in_folder() -> Option<String> {
+    let name = match Found::at(Path::new("."), &ComposeArgs::default()).ok()? {
+        Found::Compose(project) => project.convert(&Deployed::default()).ok()?.name,
+        Found::Text(path, text) => AppFile::of_text(path, text, &Variant::default(), true).ok()?.app.name,
+    };
+    Some(name.to_string())
+}
+
+/// The app that a command names, or else that of the current folder.
+pub(crate) fn app_or_own(given: Option<String>) -> Result<String, Failure> {
+    given.or_else(in_folder).ok_or_else(|| {
+        Failure::usage("no app is named, and this folder has no valid app file")
+            .hint("`narun app list` shows the apps; `narun up --print` checks the file")
+    })
+}
+
+/// The service for a name, which in the folder of an app may be the key of a part.
+pub(crate) async fn service(client: &Client, name: String) -> Result<String, Failure> {
+    let Some(own) = in_folder() else { return Ok(name) };
+    let mut parts = found(client.app(&own).await)?.into_iter().flat_map(|app| app.parts);
+    let Some(part) = parts.find(|part| part.name == name) else { return Ok(name) };
+    let is_free = is_absent(client.service(&name).await)? && is_absent(client.app(&name).await)?;
+    Ok(if is_free { part.service } else { name })
+}
+
+pub(crate) async fn resolve(client: &Client, name: String) -> Result<Named, Failure> {
+    if !is_absent(client.service(&name).await)? {
+        return Ok(Named::Service(name));
+    }
+    match found(client.app(&name).await)? {
+        Some(app) => Ok(Named::App(Box::new(app))),
+        None => service(client, name).await.map(Named::Service),
+    }
+}
+
+/// `None` if the node refuses the lookup. The command's own request then reports the cause.
+pub(crate) fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, Failure> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(ClientError::Refused(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn is_absent<T>(result: Result<T, ClientError>) -> Result<bool, Failure> {
+    Ok(found(result)?.is_none())
+}
