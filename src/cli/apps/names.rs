@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use narun_client::wire::Service;
 use narun_client::wire::apps::App;
 use narun_client::{Client, ClientError};
 use narun_spec::app::Variant;
@@ -39,19 +40,35 @@ pub(crate) fn app_or_own(given: Option<String>) -> Result<String, Failure> {
 /// The service for a name, which in the folder of an app may be the key of a part.
 pub(crate) async fn service(client: &Client, name: String) -> Result<String, Failure> {
     let Some(own) = in_folder() else { return Ok(name) };
-    let mut parts = found(client.app(&own).await)?.into_iter().flat_map(|app| app.parts);
+    let mut parts = find_app(client, &own).await?.into_iter().flat_map(|app| app.parts);
     let Some(part) = parts.find(|part| part.name == name) else { return Ok(name) };
-    let is_free = is_absent(client.service(&name).await)? && is_absent(client.app(&name).await)?;
+    let is_free = find_service(client, &name).await?.is_none() && find_app(client, &name).await?.is_none();
     Ok(if is_free { part.service } else { name })
 }
 
 pub(crate) async fn resolve(client: &Client, name: String) -> Result<Named, Failure> {
-    if !is_absent(client.service(&name).await)? {
+    if find_service(client, &name).await?.is_some() {
         return Ok(Named::Service(name));
     }
-    match found(client.app(&name).await)? {
+    match find_app(client, &name).await? {
         Some(app) => Ok(Named::App(Box::new(app))),
         None => service(client, name).await.map(Named::Service),
+    }
+}
+
+/// A token looks in a list, because the audit log would record a name outside its scope as a refusal.
+pub(crate) async fn find_service(client: &Client, name: &str) -> Result<Option<Service>, Failure> {
+    match client.has_token() {
+        true => Ok(found(client.services().await)?.into_iter().flatten().find(|it| it.service == name)),
+        false => found(client.service(name).await),
+    }
+}
+
+/// Like [`find_service`].
+async fn find_app(client: &Client, name: &str) -> Result<Option<App>, Failure> {
+    match client.has_token() {
+        true => Ok(found(client.apps().await)?.into_iter().flatten().find(|it| it.app == name)),
+        false => found(client.app(name).await),
     }
 }
 
@@ -62,8 +79,4 @@ pub(crate) fn found<T>(result: Result<T, ClientError>) -> Result<Option<T>, Fail
         Err(ClientError::Refused(_)) => Ok(None),
         Err(error) => Err(error.into()),
     }
-}
-
-fn is_absent<T>(result: Result<T, ClientError>) -> Result<bool, Failure> {
-    Ok(found(result)?.is_none())
 }

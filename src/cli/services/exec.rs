@@ -102,7 +102,7 @@ async fn choose_instance(client: &Client, new: &mut NewExec) -> Result<(), Failu
     let name = new.instance.clone();
     if let Some(instance) = parse_instance(&name) {
         let service = names::service(client, instance.service.to_string()).await?;
-        if names::found(client.service(&service).await)?.is_some() {
+        if names::find_service(client, &service).await?.is_some() {
             new.instance = format!("{service}-{}", instance.index);
             return Ok(());
         }
@@ -124,7 +124,7 @@ async fn choose_instance(client: &Client, new: &mut NewExec) -> Result<(), Failu
     if service != name && is_hex && client.job(&name).await.is_ok() {
         return Ok(());
     }
-    let Some(found) = names::found(client.service(&service).await)? else { return Ok(()) };
+    let Some(found) = names::find_service(client, &service).await? else { return Ok(()) };
     let running = found.instances.into_iter().filter(|it| it.state == InstanceState::Running);
     let here = running.filter(|it| new.node.as_ref().is_none_or(|node| *node == it.node));
     let is_alive = |status: &NodeStatus| *status == NodeStatus::Alive;
