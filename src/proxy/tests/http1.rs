@@ -152,10 +152,11 @@ async fn the_idle_limit_blames_the_silent_side() {
 #[tokio::test]
 async fn connections_above_the_limit_get_503() {
     let mut proxy = Proxy::start().await;
-    proxy.edit(|table| table.ingress.connections_max = Some(1)).await;
+    // The limit is set later, because the proxy's check of its own listener could take the only place.
     let mut first = proxy.client(GET).await;
     proxy.accept().await.serve().await;
     first.ok().await;
+    proxy.edit(|table| table.ingress.connections_max = Some(1)).await;
     let response = proxy.client(GET).await.rest().await;
     assert!(
         response.starts_with("HTTP/1.1 503") && response.ends_with("too many connections are open\n"),
