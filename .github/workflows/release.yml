@@ -57,7 +57,7 @@ jobs:
             cargo build --locked --profile dist --target "${pair%:*}-apple-darwin"
             cp "target/${pair%:*}-apple-darwin/dist/narun" "narun-${GITHUB_REF_NAME#v}-macos-${pair#*:}"
           done
-          test "$(./narun-*-macos-arm64 --version)" = "narun ${GITHUB_REF_NAME#v}"
+          test "$(target/aarch64-apple-darwin/dist/narun --version)" = "narun ${GITHUB_REF_NAME#v}"
       - uses: actions/upload-artifact@v4
         with:
           name: client-macos
