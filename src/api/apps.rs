@@ -1,13 +1,13 @@
 //! Apps: reading, deploying, rolling back, deleting, waiting. Wiring.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::extract::Path;
 use axum::{Extension, Json};
 
 use narun_client::wire::apps::{
-    self as wire, App, AppDeleted, AppDeletion, AppRevision, AppWait, RollbackOptions, UpOptions,
+    self as wire, App, AppDeleted, AppDeletion, AppRevision, AppVariable, AppWait, RollbackOptions, UpOptions,
 };
 use narun_client::wire::states;
 use narun_core::ids::{AppName, ServiceName};
@@ -55,6 +55,23 @@ pub(crate) async fn history(
     let view = state.node.view();
     let app = find(&view, &name)?;
     Ok(Json(app.history.iter().map(|revision| revision_of(app, revision)).collect()))
+}
+
+/// `GET /v1/apps/{name}/variables`, by name
+pub(crate) async fn variables(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<AppVariable>>, ApiError> {
+    let view = state.node.view();
+    let mut all: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for part in &find(&view, &name)?.current.revision.parts {
+        for variable in view.service(part.service.as_str()).into_iter().flat_map(|it| &it.current.spec.env) {
+            let secret = variable.secret.as_ref().map(ToString::to_string);
+            let value = secret.is_none().then(|| variable.value.clone());
+            all.entry((variable.name.clone(), value, secret)).or_default().push(part.name.to_string());
+        }
+    }
+    Ok(Json(all.into_iter().map(|((name, value, secret), parts)| AppVariable { name, value, secret, parts }).collect()))
 }
 
 /// `GET /v1/apps/{name}/wait`: responds when the revision has an outcome, or when the timeout expires
@@ -108,6 +125,7 @@ pub(crate) async fn up(
         app: app.clone(),
         tag: asked.tag.clone(),
         commit: asked.commit.clone(),
+        message: options.message,
         dry_run: true,
     };
     let mut revised = state.node.up(check.clone()).await?;

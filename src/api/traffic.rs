@@ -15,6 +15,7 @@ use narun_core::traffic::{Failure, FailureCause, LATENCY_BOUNDS_MS, RouteStatist
 use narun_crdt::traffic::{ApiRoute, DEFAULT_PAGE};
 use narun_engine::traffic::view::RouteView;
 use narun_engine::view::{InstanceState, View};
+use narun_node::usage::requests::Minute;
 use narun_spec::traffic::Tls;
 
 use crate::names::service_name;
@@ -79,7 +80,14 @@ pub(crate) async fn show(
     let found = state.usage.requests(&service).await;
     let silent = |(node, reason): (NodeName, String)| Silent { node: node.to_string(), reason };
     let routes = totals(found.routes).into_iter().map(Totals::into_wire).collect();
-    Ok(Json(ServiceTraffic { routes, silent: found.silent.into_iter().map(silent).collect() }))
+    let minute = |Minute { minute, requests, errors, latency_sum_us }| wire::TrafficMinute {
+        timestamp: Wall(minute.saturating_mul(60_000)).to_string(),
+        requests,
+        server_errors: errors,
+        latency_mean_ms: f64::from(u32::try_from(latency_sum_us / requests.max(1)).unwrap_or(u32::MAX)) / 1_000.0,
+    };
+    let past = found.past.into_iter().map(minute).collect();
+    Ok(Json(ServiceTraffic { routes, silent: found.silent.into_iter().map(silent).collect(), past }))
 }
 
 /// The statistics of one host and path, summed over the ingress nodes.

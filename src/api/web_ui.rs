@@ -56,6 +56,7 @@ files![
     "api.js" JS,
     "app.js" JS,
     "apps.js" JS,
+    "backups.js" JS,
     "chart.js" JS,
     "command.js" JS,
     "compare.js" JS,
@@ -66,6 +67,8 @@ files![
     "failure.js" JS,
     "files.js" JS,
     "forms.js" JS,
+    "glance.js" JS,
+    "history.js" JS,
     "icon.svg" SVG,
     "hosts.js" JS,
     "jobs.js" JS,
@@ -80,13 +83,16 @@ files![
     "parts.js" JS,
     "problems.js" JS,
     "rebalance.js" JS,
+    "traffic.js" JS,
     "transfers.js" JS,
     "snapshots.js" JS,
     "revisions.js" JS,
+    "rollout.js" JS,
     "routes.js" JS,
     "run.js" JS,
     "schedule.js" JS,
     "schedules.js" JS,
+    "secrets.js" JS,
     "service.js" JS,
     "services.js" JS,
     "settings.js" JS,
@@ -156,7 +162,7 @@ mod tests {
     use super::*;
 
     /// Size budget of the compressed web UI, in bytes.
-    const SIZE_MAX: usize = 130_000;
+    const SIZE_MAX: usize = 140_000;
 
     /// Size budget of the compressed modules that the start page waits for, in bytes.
     const START_SIZE_MAX: usize = 38_000;

@@ -186,6 +186,8 @@ enum Command {
     Volume(volumes::Volume),
     Logs(Box<logs::Logs>),
     Exec(exec::Exec),
+    Run(apps::run::Run),
+    Forward(apps::forward::Forward),
     #[command(alias = "event")]
     Events(events::Events),
     Audit(audit::Audit),
@@ -371,6 +373,8 @@ impl Cli {
             Command::Volume(volume) => Box::pin(volume.run(connection, output)),
             Command::Logs(logs) => Box::pin(logs.run(connection, output)),
             Command::Exec(exec) => Box::pin(exec.run(connection)),
+            Command::Run(run) => Box::pin(run.run(connection, output)),
+            Command::Forward(forward) => Box::pin(forward.run(connection, output)),
             #[cfg(node)]
             Command::Compat(compat) => Box::pin(compat.run(connection, output)),
             Command::Complete(complete) => Box::pin(complete.run(connection, output)),

@@ -39,7 +39,7 @@ Examples:
 pub(crate) struct Take {
     /// A service, an instance, or a volume of an instance
     #[arg(value_name = "SERVICE|INSTANCE[/VOLUME]")]
-    instance: String,
+    pub(crate) instance: String,
     /// Only volumes on this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -178,7 +178,11 @@ pub(crate) async fn wait_for(
 impl Snapshots {
     pub(crate) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let all = client.snapshots(None).await?;
-        match self.command.unwrap_or(Command::List(self.list)) {
+        let mut command = self.command.unwrap_or(Command::List(self.list));
+        if let Command::List(List { which: Some(name) }) | Command::Check(List { which: Some(name) }) = &mut command {
+            crate::apps::names::in_volume(client, name).await?;
+        }
+        match command {
             Command::List(List { which }) => {
                 let rows = select(&all, which.as_slice());
                 if rows.is_empty() {

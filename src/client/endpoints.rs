@@ -160,6 +160,7 @@ endpoints! {
     SHOW_APP "show-app" GET "/v1/apps/{name}" gives<App>;
     DELETE_APP "delete-app" DELETE "/v1/apps/{name}" query<AppDeletion> gives<AppDeleted>;
     LIST_APP_REVISIONS "list-app-revisions" GET "/v1/apps/{name}/history" gives<Vec<AppRevision>>;
+    LIST_APP_VARIABLES "list-app-variables" GET "/v1/apps/{name}/variables" gives<Vec<AppVariable>>;
     WAIT_FOR_APP "wait-for-app" GET "/v1/apps/{name}/wait" query<AppWait> gives<App>;
     ROLL_BACK_APP "roll-back-app" POST "/v1/apps/{name}/rollback" query<RollbackOptions> takes<AppRollback>
         gives<AppRevised>;
@@ -208,6 +209,7 @@ endpoints! {
     RESUME_SCHEDULE "resume-schedule" POST "/v1/cron/{name}/resume" gives<Revised>;
     LIST_JOBS "list-jobs" GET "/v1/jobs" query<Jobs> gives<Vec<Job>>;
     SUBMIT_JOB "submit-job" POST "/v1/jobs" takes<NewJob> gives<Submitted>;
+    SUBMIT_SERVICE_JOB "submit-service-job" POST "/v1/services/{name}/jobs" takes<NewServiceJob> gives<Submitted>;
     SHOW_JOB "show-job" GET "/v1/jobs/{id}" gives<Job>;
     DELETE_JOB "delete-job" DELETE "/v1/jobs/{id}" gives<JobDeleted>;
     WAIT_FOR_JOB "wait-for-job" GET "/v1/jobs/{id}/wait" query<JobWait> gives<Job>;
@@ -216,6 +218,7 @@ endpoints! {
     WATCH_JOB "watch-job" GET "/v1/jobs/{id}/output" query<JobEvents> [WebSocket];
     ATTACH_TO_JOB "attach-to-job" GET "/v1/jobs/{id}/attach" query<JobEvents> [WebSocket];
     EXEC "exec" GET "/v1/exec" [WebSocket];
+    FORWARD "forward" GET "/v1/services/{name}/forward" query<ForwardWanted> [WebSocket];
     CANCEL_JOB "cancel-job" POST "/v1/jobs/{id}/cancel" gives<Job>;
     RETRY_JOB "retry-job" POST "/v1/jobs/{id}/retry" gives<Submitted>;
     LIST_QUEUES "list-queues" GET "/v1/queues" gives<Vec<Queue>>;

@@ -3,7 +3,7 @@
 use hyper::header::LINK;
 
 use crate::endpoints::*;
-use crate::wire::jobs::{CHANGED_HEADER, Job, JobDeleted, Jobs, NewJob, Queue, QueueChange, Submitted};
+use crate::wire::jobs::{CHANGED_HEADER, Job, JobDeleted, Jobs, NewJob, NewServiceJob, Queue, QueueChange, Submitted};
 use crate::{Client, ClientError, LEDGER, decode};
 
 /// A page of jobs.
@@ -18,6 +18,8 @@ pub struct Page {
 methods! {
     /// Submits a job.
     submit_job(new: &NewJob) -> Submitted = SUBMIT_JOB.at([]).body(new).awaiting(LEDGER);
+    /// Submits a job with the program and the settings of a service.
+    submit_service_job(name: &str, new: &NewServiceJob) -> Submitted = SUBMIT_SERVICE_JOB.at([name]).body(new).awaiting(LEDGER);
     /// The job with this ID prefix.
     job(id: &str) -> Job = SHOW_JOB.at([id]).awaiting(LEDGER);
     /// The specification that a job was submitted with.

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use crate::call::Call;
 use crate::empty;
 use crate::endpoints::*;
-use crate::wire::sessions::{FirstTold, JobEvent, JobEvents, NewExec, Told};
+use crate::wire::sessions::{FirstTold, ForwardWanted, JobEvent, JobEvents, NewExec, Told};
 use crate::{Client, ClientError, broken, chain};
 
 /// An interactive connection to a program.
@@ -72,6 +72,11 @@ impl Client {
         let mut line = self.line(EXEC.at([])).await?;
         line.to.tell_as_json(&FirstTold { user, told: Told::Exec(new) }).await?;
         Ok(line)
+    }
+
+    /// Opens a connection to a port of a service.
+    pub async fn forward_port(&self, service: &str, wanted: &ForwardWanted) -> Result<Line, ClientError> {
+        self.line(FORWARD.at([service]).query(wanted)).await
     }
 
     pub(crate) async fn line<Q>(&self, call: Call<Q, (), ()>) -> Result<Line, ClientError> {

@@ -123,6 +123,8 @@ pub enum Feature {
     ExecUser,
     /// Earlier versions ignore the limits of a token on hosts and memory, and the users of a backup target.
     TokenLimits,
+    /// Earlier versions would run the program of the service, and cannot forward ports.
+    OneOffs,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -181,6 +183,7 @@ impl Feature {
             | Self::RecoveryKeys
             | Self::SafeDeploys
             | Self::ExecUser
+            | Self::OneOffs
             | Self::TokenLimits
             | Self::KeyRotation
             | Self::IngressSetting

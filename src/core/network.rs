@@ -51,6 +51,9 @@ pub struct OwnNetwork {
     /// Whether the run reaches only services and its host.
     #[cbor(n(7), default)]
     pub is_internal: bool,
+    /// The part whose `networks` apply, if that is not the run's own service.
+    #[n(8)]
+    pub part: Option<ServiceName>,
 }
 
 /// The names of services in one run's network.
@@ -87,7 +90,8 @@ impl Directory {
         targets.extend(network.connects.values().map(|target| (target.as_str(), target)));
         let of_app = network.app.as_ref().and_then(|app| self.apps.get(app)).into_iter().flatten();
         let of_app = of_app.filter(|(_, other)| {
-            self.networks.get(service).zip(self.networks.get(*other)).is_none_or(|(own, its)| !own.is_disjoint(its))
+            let own = self.networks.get(network.part.as_ref().unwrap_or(service));
+            own.zip(self.networks.get(*other)).is_none_or(|(own, its)| !own.is_disjoint(its))
         });
         targets.extend(of_app.chain(&network.connects).map(|(name, target)| (name.as_str(), target)));
         let mut names = Names { proxy_port: self.proxy_port, ..Names::default() };

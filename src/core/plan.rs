@@ -163,6 +163,12 @@ pub struct LaunchPlan {
     pub start_by: Option<Mono>,
     #[cbor(n(43), default)]
     pub teams: crate::teams::Teams,
+    /// Whether standard input is a pipe that the keeper holds for a client.
+    #[cbor(n(44), default, skip_if = "std::ops::Not::not")]
+    pub takes_input: bool,
+    /// The services and ports in the `connect` of a job. A restarted node finds them nowhere else.
+    #[cbor(n(45), default, skip_if = "Vec::is_empty")]
+    pub connects: Vec<(ServiceName, Option<crate::traffic::Port>)>,
 }
 
 /// A listening socket for a program. All instances of its service share it.
@@ -458,6 +464,8 @@ impl LaunchPlan {
             network: None,
             timeout_seconds: None,
             start_by: None,
+            takes_input: false,
+            connects: Vec::new(),
             teams: crate::teams::Teams::default(),
         }
     }

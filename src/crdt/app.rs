@@ -84,6 +84,9 @@ pub struct AppRevision {
     /// For an automatic rollback, what it has not undone.
     #[cbor(n(17), default, skip_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The first line of the commit's message.
+    #[n(18)]
+    pub message: Option<String>,
 }
 
 /// A service or schedule in an app's revision.

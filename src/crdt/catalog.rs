@@ -846,6 +846,7 @@ mod tests {
             renames: Vec::new(),
             secrets: Default::default(),
             built_with: Default::default(),
+            one_off: None,
             chooses_order: false,
             team: None,
         };

@@ -106,6 +106,20 @@ pub struct Revision {
     /// The last token with a scope that has changed the service. The record outlives the token.
     #[n(24)]
     pub team: Option<Team>,
+    /// Set for a job that has the program and the settings of the service with its name.
+    #[n(25)]
+    pub one_off: Option<Box<OneOff>>,
+}
+
+/// What a job of `narun run` runs in place of its service's program.
+#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct OneOff {
+    #[n(0)]
+    pub command: Vec<String>,
+    /// Whether its standard input is a pipe from a client.
+    #[n(1)]
+    pub takes_input: bool,
 }
 
 /// The scope and the users of a token; see [`narun_core::teams`].

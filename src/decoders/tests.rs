@@ -106,6 +106,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let usage_answer = usage_wire::Answer {
         host: Some(Default::default()),
         routes: vec![Default::default()],
+        requests: vec![Default::default()],
         instances: vec![one],
         volumes: Vec::new(),
         past: vec![Sample { minute: 1, memory: 2, cpu_us: 3 }],

@@ -4,6 +4,8 @@
 //! reconnects until the engine reports that the run has exited, and reports a run that does not respond. Certificates
 //! and passwords are decrypted only here.
 
+use crate::usage::requests::{Hour, Minute, Totals};
+use narun_core::ids::ServiceName;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io;
@@ -57,6 +59,7 @@ type Reply = oneshot::Sender<Vec<RouteStatistics>>;
 pub struct ProxyShell {
     /// The request queue of each run, oldest run first.
     runs: watch::Sender<Vec<(RunId, mpsc::Sender<Reply>)>>,
+    hour: Arc<parking_lot::Mutex<Hour>>,
 }
 
 impl ProxyShell {
@@ -64,6 +67,11 @@ impl ProxyShell {
     pub async fn statistics(&self) -> Vec<RouteStatistics> {
         let Some((_, requests)) = self.runs.borrow().last().cloned() else { return Vec::new() };
         statistics(&requests).await.unwrap_or_default()
+    }
+
+    /// The requests for a service's routes, by minute. They are a few seconds old.
+    pub(crate) fn last_hour(&self, service: &ServiceName) -> Vec<Minute> {
+        self.hour.lock().of(service)
     }
 }
 
@@ -77,12 +85,18 @@ async fn statistics(requests: &mpsc::Sender<Reply>) -> Option<Vec<RouteStatistic
     tokio::time::timeout(STATISTICS_WITHIN, asked).await.ok().flatten()
 }
 
-/// Reports a run that has stopped responding. Proxies of all versions respond to a request for statistics.
-async fn watch_over(run: RunId, requests: mpsc::Sender<Reply>, inputs: mpsc::Sender<Input>) {
-    let mut failed = 0;
+/// Counts the requests of a run, and reports if it has stopped responding. Proxies of all versions respond to a request
+/// for statistics.
+async fn watch_over(run: RunId, requests: mpsc::Sender<Reply>, inputs: mpsc::Sender<Input>, shell: ProxyShell) {
+    let (mut failed, mut totals) = (0, Totals::default());
+    let mut is_answered = async || {
+        let report = statistics(&requests).await;
+        report.map(|report| shell.hour.lock().count(narun_sys::clock::now().0 / 60_000, &mut totals, report)).is_some()
+    };
+    is_answered().await;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        failed = if statistics(&requests).await.is_some() { 0 } else { failed + 1 };
+        failed = if is_answered().await { 0 } else { failed + 1 };
         if failed >= CHECKS_FAILED_MAX && inputs.send(Input::ProxySilent(run)).await.is_err() {
             return;
         }
@@ -115,7 +129,7 @@ impl Proxies for ProxyLinks {
         match control {
             ProxyControl::Connect(run, path) => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-                let watchdog = watch_over(run, sender.clone(), self.inputs.clone());
+                let watchdog = watch_over(run, sender.clone(), self.inputs.clone(), self.shell.clone());
                 self.shell.runs.send_modify(|runs| runs.push((run, sender)));
                 let (keys, table) = (self.keys.subscribe(), self.table.subscribe());
                 let (vault, tunnel, inputs) = (self.vault.clone(), self.tunnel.clone(), self.inputs.clone());

@@ -2,6 +2,8 @@
 //!
 //! Callers use these methods and never see a [`Response`]. [`Request`] documents what each request does.
 
+use narun_engine::effect::Listener;
+use narun_engine::input::{Forward, NewOneOff};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -229,7 +231,11 @@ requests! {
         rebalance(services: BTreeSet<ServiceName>, dry_run: bool) = Request::Rebalance { services, dry_run };
     }
     LaunchPlan: Response::ToRun(plan) => *plan; { plan_exec(exec: Exec) = Request::Exec(Box::new(exec)); }
-    NewJob: Response::JobPrepared(job) => *job; { prepare_job(job: Submission) = Request::PrepareJob(Box::new(job)); }
+    NewJob: Response::JobPrepared(job) => *job; {
+        prepare_job(job: Submission) = Request::PrepareJob(Box::new(job));
+        prepare_one_off(new: NewOneOff) = Request::PrepareOneOff(Box::new(new));
+    }
+    Listener: Response::Listener(it) => it; { find_port(forward: Forward) = Request::FindPort(Box::new(forward)); }
     Option<String>: Response::Waits(why) => why; { why_waits(body: JobBody) = Request::WhyWaits(body); }
     Vec<OwnRun>: Response::OwnRuns(runs) => runs; { own_runs(cron: ServiceName) = Request::OwnRuns { cron }; }
     WorkflowRunId: Response::WorkflowStarted(id) => id; {

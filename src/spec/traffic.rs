@@ -94,7 +94,8 @@ impl ServiceSpec {
         self.tcp_ports().next().map(|name| Port::Named(name.clone()))
     }
 
-    fn tcp_ports(&self) -> impl Iterator<Item = &String> {
+    /// The names of the TCP entries of `ports` and `sockets`.
+    pub fn tcp_ports(&self) -> impl Iterator<Item = &String> {
         let ports = self.ports.iter().filter(|port| port.protocol == Transport::Tcp).map(|port| &port.name);
         ports.chain(self.sockets.iter().filter(|socket| socket.protocol == Transport::Tcp).map(|socket| &socket.name))
     }

@@ -86,6 +86,11 @@ impl ServiceSpec {
             Ok(spec) => {
                 mistakes.extend(ports::unknown(&spec));
                 mistakes.extend(traffic::unknown(&spec));
+                if matches!(spec.mode, RunMode::Job(_)) && !spec.traffic.connect.is_empty() {
+                    let message =
+                        "applies only to services and schedules; a job of `narun run` has that of its service";
+                    mistakes.push(Mistake::new("connect", message));
+                }
                 let commands =
                     [("preDeploy", &spec.pre_deploy), ("preStart", &spec.pre_start), ("reload", &spec.reload)];
                 mistakes.extend(commands.into_iter().filter_map(|(name, words)| one_word(name, words)));
@@ -470,10 +475,8 @@ impl<'a> Rules<'a> {
                 self.wrong(name, "applies only to services; a cron run or job receives no traffic");
             }
         }
-        for name in ["connect", "logs"] {
-            if self.asked(name).is_some() && self.kind() == Some(Kind::Job) {
-                self.wrong(name, "applies only to services and schedules");
-            }
+        if self.asked("logs").is_some() && self.kind() == Some(Kind::Job) {
+            self.wrong("logs", "applies only to services and schedules");
         }
         if self.asked("order").is_some() {
             self.start_first();

@@ -1,92 +1,114 @@
-// One app: its parts, its rollout and its revisions.
+// One app: everything for its daily work.
 
-import { call, named, query } from "./api.js";
-import { CHANGES, appHealth, interval, partHealth, readyParts, serviceOf } from "./apps.js";
-import { act, button, confirmed, say } from "./dialogs.js";
-import { h } from "./dom.js";
-import { history, lastLines, showOutput } from "./failure.js";
+import { call, named } from "./api.js";
+import { CHANGES, appHealth, interval, partHealth, serviceOf } from "./apps.js";
+import { newestBackups } from "./backups.js";
+import { button, say } from "./dialogs.js";
+import { h, own } from "./dom.js";
+import { lastLines } from "./failure.js";
+import { allRoutes, siteList, sites } from "./glance.js";
+import { appHistory, appRevisions, failedRevision, linesOf } from "./history.js";
 import { look } from "./live.js";
-import { fact, mark, may, mayAffect, table, told, waiting, where } from "./parts.js";
-import { authorCell, shortCommit, versionCell } from "./revisions.js";
+import { output } from "./output.js";
+import { mark, may, mayAffect, table, told, waiting, where } from "./parts.js";
+import { problems } from "./problems.js";
+import { commands, rollout, runInApp } from "./rollout.js";
+import { list as scheduleList, schedules } from "./schedules.js";
+import { variables } from "./secrets.js";
+import { shell } from "./service.js";
+import { watchStatus } from "./status.js";
+import { trafficCharts } from "./traffic.js";
 import { ago, count, exact } from "./words.js";
 
 /**
  * @typedef {import("./types").App} App
+ * @typedef {import("./types").AppPart} AppPart
  * @typedef {import("./types").AppRevision} AppRevision
- * @typedef {import("./types").AppRevised} AppRevised
- * @typedef {import("./types").Revision} Revision
  */
-
-/** The revisions of an app, newest first. @param {string} name */
-export const appHistory = (name) => look(`v1/apps/${named(name)}/history`, { when: /^app-/ });
-
-/** The revision that has failed: the current one, or the one that it has undone. @param {AppRevision[]} all newest first */
-export function failedRevision(all) {
-  const [current, previous] = all.filter((one) => one.outcome !== "superseded");
-  if (current?.failure) return current;
-  return previous?.outcome === "rolled-back" ? previous : undefined;
-}
-
-/** The last lines of the process that made a revision fail. @param {AppRevision | undefined} failed */
-export function linesOf(failed) {
-  if (!failed?.failure || !may("logs.read")) return undefined;
-  const { service, revision } = failed.failure;
-  /** @type {Revision[]} */
-  const all = history(service).value ?? [];
-  return all.find((one) => one.revision === revision)?.failure?.lines;
-}
-
-/** Shows what a rollback would do to each part, and does it if the user agrees. @param {string} name @param {number} revision */
-async function rollBack(name, revision) {
-  const path = `v1/apps/${named(name)}/rollback`;
-  /** @type {AppRevised | undefined} */
-  const plan = await act(() => call("POST", path, { revision, dry_run: true }));
-  if (!plan) return;
-  if (!plan.changed) return say(`\`${name}\` is already the same as revision ${revision}`);
-  const effects = plan.parts.map(({ service, change, replaces }) => ({
-    fate: change,
-    message: `\`${service}\`${replaces ? ", whose instances are replaced" : ""}`,
-  }));
-  const remove = plan.parts.filter((part) => part.change === "removed").map((part) => part.service);
-  for (const service of remove) {
-    const impact = await act(() => call("GET", `v1/impact?${query({ operation: "delete-service", name: service })}`));
-    if (!impact) return;
-    effects.push(...impact.consequences);
-  }
-  if (!(await confirmed("Roll back", `Roll \`${name}\` back to revision ${revision}?`, effects))) return;
-  await act(() => call("POST", path, { revision, remove }), `\`${name}\` is rolling back to revision ${revision}`);
-}
 
 /** @param {string} name */
 const restore = (name) => () => call("POST", `v1/apps/${named(name)}/rollback`, {});
 
+/** @param {AppPart} part */
+const specOf = (part) => serviceOf(part)?.revision.spec ?? "";
+
+/** Whether a part runs a program. The part that holds shared volumes does not. @param {AppPart} part */
+const hasProgram = (part) => Boolean(serviceOf(part)?.revision.images.length) || /^command:/m.test(specOf(part));
+
+/** Opens a shell in an instance of a part, preferably a ready one. @param {AppPart | undefined} part @param {string} [label] */
+function consoleButton(part, label) {
+  const running = (part && serviceOf(part)?.instances.filter((one) => one.state === "running")) ?? [];
+  const instance = running.find((one) => one.ready) ?? running[0];
+  return (
+    part &&
+    instance &&
+    mayAffect("program.exec", specOf(part)) &&
+    h("button", { key: "console", "aria-label": label, onclick: () => shell(instance) }, "Console")
+  );
+}
+
 /** @param {App} app */
-function downButton({ app: name, parts }) {
-  const specs = parts.flatMap((part) => serviceOf(part)?.revision.spec ?? []);
+function actions({ app: name, parts }) {
+  const programs = parts
+    .filter(hasProgram)
+    .sort((one, other) => Number(other.name === "web") - Number(one.name === "web"));
+  const runnable = programs.filter((part) => may("job.run") && mayAffect("program.exec", specOf(part)));
+  const running = programs.filter((part) => part.mode === "service" && part.state !== "stopped");
+  // A part that runs only once would run again.
+  const lasting = running.filter((part) => !/^restart: never/m.test(specOf(part)));
+  const restart = () =>
+    Promise.all(lasting.map((part) => call("POST", `v1/services/${named(part.service)}/restart`, {})));
+  return [
+    consoleButton(running[0]),
+    runnable.length > 0 && h("button", { key: "run", onclick: () => runInApp(runnable) }, "Run a command"),
+    lasting.length > 0 &&
+      may("service.control") &&
+      button("Restart", restart, {
+        label: `Restart ${name}`,
+        ask: `Restart ${lasting.map((part) => `\`${part.name}\``).join(", ")}? Each replaces one instance at a time.`,
+        done: `\`${name}\` is restarting`,
+      }),
+  ];
+}
+
+/** @param {App} app */
+function deletion({ app: name, parts }) {
   const down = async () => {
     await call("DELETE", `v1/apps/${named(name)}`);
     location.hash = "#/apps";
     say(`\`${name}\` was deleted`, "good", may("service.deploy") ? restore(name) : undefined);
   };
   return (
-    mayAffect("service.delete", ...specs) &&
-    button("Down", down, {
-      kind: "danger",
-      ask: `Delete the app \`${name}\` with its ${count(parts.length, "part")}? They stop now. Their data is deleted after 24 hours, unless a container image has volumes.`,
-      impact: { operation: "delete-app", name },
-    })
+    mayAffect("service.delete", ...parts.filter(hasProgram).map(specOf)) &&
+    h(
+      "p.last",
+      { key: "deletion" },
+      h("span.soft", null, "A deleted app can be restored for a day."),
+      button("Delete app", down, {
+        kind: "danger",
+        ask: `Delete the app \`${name}\` with its ${count(parts.length, "part")}? They stop now. Their data is deleted after 24 hours, unless a container image has volumes.`,
+        impact: { operation: "delete-app", name },
+      }),
+    )
   );
 }
 
-/** @param {App} app */
-function progress(app) {
-  const [ready, all] = [readyParts(app), app.parts.length];
-  return h(
-    "p.panel.note.rollout",
-    { key: "progress" },
-    `Revision ${app.revision.revision}: ${ready} of ${count(all, "part")} ready`,
-    h("progress", { value: ready, max: all, "aria-label": "Rollout" }),
-  );
+/**
+ * Whether a problem is about the app, about something of its own, or about a node or the ledger on which it depends.
+ * `narun status APP` has the same rule.
+ *
+ * @param {import("./types").Problem} problem
+ * @param {App} app
+ * @param {string[]} hosts
+ */
+function concerns({ kind, subject }, { app, parts }, hosts) {
+  const [name] = subject.split(/[ /]/);
+  if (kind === "ledger") return true;
+  if (kind === "node")
+    return parts.some((part) => serviceOf(part)?.instances.some((it) => it.wanted && it.node === name));
+  if (kind === "secret") return name.startsWith(`${app}.`);
+  const isPart = parts.some(({ service }) => service === name || service === name.replace(/-\d+$/, ""));
+  return kind !== "workflow" && kind !== "job" && (name === app || isPart || hosts.includes(name));
 }
 
 /** @param {AppRevision} failed */
@@ -94,7 +116,7 @@ function failure(failed) {
   const what = failed.current ? "has failed" : "failed and was rolled back";
   return h(
     "ul.panel.wrong",
-    { "aria-label": "Problems" },
+    { key: "failure", "aria-label": "Problems of the deploy" },
     h(
       "li",
       null,
@@ -105,90 +127,76 @@ function failure(failed) {
   );
 }
 
-/** @param {App} app */
-const parts = (app) =>
-  table({
-    id: "parts",
-    items: app.parts,
-    empty: "No parts.",
-    head: ["Part", "State", ["Ready", "wide"], "Nodes", ["Tag", "wide"]],
-    row: (part) => {
-      const [kind, word] = partHealth(part);
-      const service = serviceOf(part);
-      const isCron = part.mode === "cron";
-      const href = `#/${isCron ? "schedules" : "services"}/${named(part.service)}`;
-      const { description } = service?.revision ?? {};
-      return h(
-        "tr",
-        { key: part.name },
-        h(
-          "th",
-          { scope: "row" },
-          mark(kind, word),
-          h("a", { href }, part.name),
-          description && h("small", { title: description }, description),
-        ),
-        h(
-          "td",
-          null,
-          word,
-          part.reasons[0] && h("small", { title: part.reasons.join("\n") }, ...told(part.reasons[0])),
-        ),
-        h("td.wide.line", null, part.mode === "service" && `${part.ready} of ${part.desired}`),
-        h("td", null, isCron ? h("span.soft", null, "on a schedule") : service && where(service)),
-        h("td.wide.soft", null, part.tag && h("span.tag", { title: part.tag }, part.tag)),
-      );
-    },
-  });
-
-/** @type {Record<string, import("./parts.js").Kind | undefined>} */
-const OUTCOME_KINDS = { "rolling-out": "busy", failed: "bad", "rolled-back": "bad" };
-
-/** @param {string} name @param {AppRevision} one */
-function revisionRow(name, one) {
-  const { revision, outcome, like, cause, current, failure } = one;
-  const word = outcome.replace("-", " ");
-  const changed = Object.entries({ ...(failure && { [failure.service]: failure.revision }), ...one.changed });
-  const show = () =>
-    showOutput(
-      `Revision ${revision} of ${name}`,
-      changed.map(([service, number]) => [service, (other) => other.revision === number]),
-    );
-  const canReturn = !current && !failure && cause !== "down" && mayAffect("service.deploy");
+/** @param {AppPart} part */
+function partRow(part) {
+  const [kind, word] = partHealth(part);
+  const service = serviceOf(part);
+  const { description } = service?.revision ?? {};
   return h(
     "tr",
-    { key: one.id },
-    h("th", { scope: "row" }, mark(OUTCOME_KINDS[outcome] ?? (current ? "good" : "off"), word), String(revision)),
-    versionCell(one),
-    h("td.line", null, like ? `${cause} to ${like}` : cause),
-    h("td", null, word, failure && h("small", { title: failure.reason }, ...told(failure.reason))),
-    authorCell(one, cause === "rollback"),
+    { key: part.name },
     h(
-      "td.num",
-      null,
-      h(
-        "span.buttons",
-        null,
-        changed.length > 0 &&
-          may("logs.read") &&
-          h("button", { key: "output", "aria-label": `Output of revision ${revision}`, onclick: show }, "Output"),
-        canReturn &&
-          h(
-            "button",
-            { "aria-label": `Roll back to revision ${revision}`, onclick: () => rollBack(name, revision) },
-            "Roll back",
-          ),
-      ),
+      "th",
+      { scope: "row" },
+      mark(kind, word),
+      h("a", { href: `#/services/${named(part.service)}` }, part.name),
+      description && h("small", { title: description }, description),
     ),
+    h(
+      "td",
+      null,
+      kind === "good" && part.desired > 0 ? `${part.ready} of ${part.desired} ready` : word,
+      part.reasons[0] && h("small", { title: part.reasons.join("\n") }, ...told(part.reasons[0])),
+    ),
+    h("td", null, service && where(service)),
+    h("td.num", null, consoleButton(part, `Console of ${part.name}`)),
   );
+}
+
+/** @param {App} app */
+function logs({ app, parts }) {
+  const instances = parts.flatMap((part) => serviceOf(part)?.instances.map((one) => one.instance) ?? []);
+  return (
+    may("logs.read") &&
+    h(
+      "section",
+      { key: "logs" },
+      h("h2", null, "Logs"),
+      own("div", { class: "panel brief", key: app }, output, { title: app, app, instances: [...new Set(instances)] }),
+    )
+  );
+}
+
+/** @param {App} app */
+function overview(app) {
+  const services = app.parts.map((part) => part.service);
+  /** @type {import("./types").Cron[]} */
+  const crons = (schedules().value ?? []).filter((/** @type {any} */ cron) => services.includes(cron.service));
+  const items = app.parts.filter((part) => part.mode !== "cron");
+  const parts = h(
+    "section",
+    { key: "parts" },
+    h("h2", null, "Parts"),
+    table({
+      id: "parts",
+      items,
+      empty: "Only schedules.",
+      head: ["Part", "State", "Nodes", ["", "num"]],
+      row: partRow,
+    }),
+  );
+  const side = [
+    crons.length > 0 && h("section", { key: "schedules" }, h("h2", null, "Schedules"), scheduleList(crons, true)),
+    newestBackups(services),
+  ];
+  return h("div", { class: side.some(Boolean) && "two even", key: "overview" }, parts, h("div.stack", null, side));
 }
 
 /** @param {string} name */
 export function detail(name) {
   const live = look(`v1/apps/${named(name)}`, { when: CHANGES, every: (app) => interval(app ? [app] : []) });
-  const past = appHistory(name);
-  /** @type {App | undefined} */
-  const app = live.value;
+  /** @type {[App | undefined, AppRevision[], import("./types").Status | undefined]} */
+  const [app, past, status] = [live.value, appHistory(name).value ?? [], watchStatus().value];
   if (!app) {
     const isGone = live.error?.status === 404 && mayAffect("service.deploy");
     return {
@@ -200,9 +208,13 @@ export function detail(name) {
       ],
     };
   }
-  const [kind, word] = appHealth(app);
   const { revision } = app;
-  const failed = failedRevision(past.value ?? []);
+  const routes = (allRoutes() ?? []).filter((route) => app.parts.some((part) => part.service === route.service));
+  const [hosts, all] = [routes.map((route) => route.host), sites(routes)];
+  const found = status?.problems.filter((problem) => problem.kind !== "app" && concerns(problem, app, hosts)) ?? [];
+  const [health, failed] = [appHealth(app), failedRevision(past)];
+  // An app whose parts are ready can still fail its requests.
+  const [kind, word] = health[0] === "good" && all[0]?.state[0] === "bad" ? all[0].state : health;
   return {
     title: name,
     drop: /** @type {false} */ (false),
@@ -211,37 +223,21 @@ export function detail(name) {
         "section.top",
         null,
         h("h1", null, mark(kind, word), name),
-        h(
-          "p",
-          { title: exact(revision.at) },
-          `${word} · revision ${revision.revision}, ${revision.tag}, ${ago(revision.at)}`,
-        ),
-        h("div.do", null, downButton(app)),
+        h("p", { title: exact(revision.at) }, `${word} · revision ${revision.revision}, ${ago(revision.at)}`),
+        h("div.do", null, actions(app)),
       ),
+      all.length > 0 && siteList(all),
+      status && found.length > 0 && problems({ ...status, problems: found }),
       failed && failure(failed),
-      revision.outcome === "rolling-out" && progress(app),
-      (revision.by || revision.commit) &&
-        h(
-          "dl.facts",
-          null,
-          fact("Deployed by", revision.by ?? ""),
-          fact("Commit", shortCommit(revision.commit), revision.commit ?? ""),
-        ),
-      parts(app),
-      h(
-        "section",
-        null,
-        h("h2", null, "Revisions"),
-        past.value
-          ? table({
-              id: "revisions",
-              items: past.value,
-              empty: "No revisions.",
-              head: ["Revision", "Tag", "Cause", "Outcome", "By", ["", "num"]],
-              row: (/** @type {AppRevision} */ one) => revisionRow(name, one),
-            })
-          : waiting(past),
-      ),
+      app.warnings.map((warning) => h("p.warning", null, ...told(warning))),
+      rollout(app),
+      routes.length > 0 && trafficCharts([...new Set(routes.flatMap((route) => route.service ?? []))], past),
+      overview(app),
+      logs(app),
+      appRevisions(name),
+      commands(app),
+      variables(app),
+      deletion(app),
     ],
   };
 }

@@ -1,4 +1,4 @@
-// A line chart over time, with axes.
+// A chart over time, with axes: a line, or a bar for each step.
 
 import { h } from "./dom.js";
 
@@ -25,21 +25,31 @@ export function roundedSize(bytes) {
  * @param {(value: number) => string} chart.format
  * @param {number} [chart.top] the end of the value axis; by default a round number, and at least `least`
  * @param {number} [chart.least]
+ * @param {number} [chart.step] the time that each point covers, if they are drawn as bars
+ * @param {{ at: number, text: string }[]} [chart.marks] moments to mark
+ * @param {string} [chart.kind] a class for the colour
  */
-export function chart({ title, now, points, format, top, least = 1 }) {
+export function chart({ title, now, points, format, top, least = 1, step = 0, marks = [], kind }) {
   const values = points.map((point) => point.value);
   const end = top || rounded(Math.max(least, ...values));
-  const [from, to] = [points[0]?.at ?? 0, points.at(-1)?.at ?? 0];
-  const place = (/** @type {{ at: number, value: number }} */ { at, value }) =>
-    `${(((at - from) / (to - from)) * WIDTH).toFixed(2)} ${(HEIGHT - Math.min(1, value / end) * HEIGHT).toFixed(2)}`;
+  const [from, to] = [points[0]?.at ?? 0, (points.at(-1)?.at ?? 0) + step];
+  const x = (/** @type {number} */ at) => (((at - from) / (to - from)) * WIDTH).toFixed(2);
+  const y = (/** @type {number} */ value) => (HEIGHT - Math.min(1, value / end) * HEIGHT).toFixed(2);
+  // A single error among thousands must be visible.
+  const bar = (/** @type {{ at: number, value: number }} */ { at, value }) =>
+    value > 0 ? `M${x(at)} ${HEIGHT}V${y(Math.max(value, end / 40))}H${x(at + 0.8 * step)}V${HEIGHT}Z` : "";
+  const line = () => `M${points.map(({ at, value }) => `${x(at)} ${y(value)}`).join("L")}`;
+  const marked = marks.filter(({ at }) => at >= from && at <= to);
   const time = (/** @type {number} */ at) =>
     new Date(at).toLocaleTimeString("en-GB").slice(0, to - from < 300_000 ? 8 : 5);
-  const label = `${title} from ${time(from)} to ${time(to)}: at most ${format(Math.max(0, ...values))}`;
+  const most = format(Number(Math.max(0, ...values).toPrecision(3)));
+  const named = (/** @type {{ at: number, text: string }} */ { at, text }) => `${text} at ${time(at)}`;
+  const label = [`${title} from ${time(from)} to ${time(to)}: at most ${most}`, ...marked.map(named)].join("; ");
   const ticks = (/** @type {string} */ axis, /** @type {string[]} */ texts) =>
     h("div", { class: axis, "aria-hidden": "true" }, ...texts.map((text) => h("span", null, text)));
   return h(
     "figure.chart.panel",
-    { key: title },
+    { key: title, class: kind },
     h("figcaption", null, `${title} `, h("b", null, now)),
     ticks("values", [end, end / 2, 0].map(format)),
     h(
@@ -51,7 +61,8 @@ export function chart({ title, now, points, format, top, least = 1 }) {
         preserveAspectRatio: "none",
       },
       h("path", { class: "grid", d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 0V${HEIGHT}H${WIDTH}` }),
-      to > from && h("path", { d: `M${points.map(place).join("L")}` }),
+      to > from && h("path", step ? { class: "bars", d: points.map(bar).join("") } : { d: line() }),
+      marked.map((one) => h("path", { class: "mark", d: `M${x(one.at)} -6V${HEIGHT}` }, h("title", null, named(one)))),
     ),
     ticks("times", to > from ? [from, (from + to) / 2, to].map(time) : ["No history yet"]),
   );

@@ -1,6 +1,5 @@
 // What differs between two revisions: their specifications, line by line, and their files.
 
-import { dialog } from "./dialogs.js";
 import { h } from "./dom.js";
 import { look } from "./live.js";
 import { waiting } from "./parts.js";
@@ -71,18 +70,24 @@ function changedFiles(path) {
   ];
 }
 
-/** Shows them. @param {string} title @param {string} before @param {string} after @param {string} files the request for the changed files */
-export function compare(title, before, after, files) {
+/** How many unchanged lines are shown around a change. */
+const CONTEXT = 3;
+
+/** @param {string} before @param {string} after @param {string} files the request for the changed files */
+export function changes(before, after, files) {
   const kinds = { " ": "", "-": "removed", "+": "added" };
   const lines = differences(before, after);
   const isSame = lines.every(([sign]) => sign === " ");
-  dialog(title, () => [
+  const isShown = (/** @type {number} */ at) =>
+    lines.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(([sign]) => sign !== " ");
+  const line = (/** @type {(typeof lines)[number]} */ [sign, text], /** @type {number} */ at) =>
+    isShown(at)
+      ? h("div", { class: kinds[sign] }, `${sign} ${text}`)
+      : at > 0 && isShown(at - 1) && h("div", null, "…");
+  return [
     changedFiles(files),
-    isSame && h("p", { key: "same" }, "The specifications are the same."),
-    h(
-      "pre.panel",
-      { key: "specification", tabindex: 0 },
-      ...lines.map(([sign, text], at) => h("div", { key: String(at), class: kinds[sign] }, `${sign} ${text}`)),
-    ),
-  ]);
+    isSame
+      ? h("p", { key: "same" }, "The specifications are the same.")
+      : h("pre.panel", { key: "specification", tabindex: 0 }, lines.map(line)),
+  ];
 }

@@ -34,6 +34,8 @@ const PARTS = {
   workflows: ["workflows"],
   jobs: ["jobs"],
   nodes: ["nodes"],
+  secrets: ["secrets"],
+  backups: ["backups"],
   files: ["files"],
   events: [events],
   settings: ["settings"],

@@ -11,16 +11,19 @@ import { waiting } from "./parts.js";
 const IMPORTS = {
   access: () => import("./access.js"),
   app: () => import("./app.js"),
+  backups: () => import("./backups.js"),
   command: () => import("./command.js"),
   deploy: () => import("./deploy.js"),
   files: () => import("./files.js"),
   forms: () => import("./forms.js"),
+  glance: () => import("./glance.js"),
   jobs: () => import("./jobs.js"),
   nodes: () => import("./nodes.js"),
   palette: () => import("./palette.js"),
   problems: () => import("./problems.js"),
   rebalance: () => import("./rebalance.js"),
   schedule: () => import("./schedule.js"),
+  secrets: () => import("./secrets.js"),
   service: () => import("./service.js"),
   settings: () => import("./settings.js"),
   workflows: () => import("./workflows.js"),
@@ -67,6 +70,28 @@ export function loaded(name) {
   const found = load(name);
   found.isWanted = true;
   return found.module;
+}
+
+/** The time that the first drawing needs for its paint, in milliseconds. */
+const PAINTED_AFTER = 60;
+
+/** @type {number | undefined} */
+let painting;
+let isPainted = false;
+
+/**
+ * Like `loaded`, for content that must not delay the first drawing.
+ *
+ * @template {Name} N
+ * @param {N} name
+ * @returns {Module<N> | undefined}
+ */
+export function later(name) {
+  painting ??= setTimeout(() => {
+    isPainted = true;
+    redraw();
+  }, PAINTED_AFTER);
+  return isPainted ? loaded(name) : undefined;
 }
 
 /** Whether a view is waiting for a module. */

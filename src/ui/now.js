@@ -5,8 +5,8 @@ import { apps, list as appList } from "./apps.js";
 import { h } from "./dom.js";
 import { kind, words } from "./events.js";
 import { events, look } from "./live.js";
-import { deploy, loaded, placeholder, using } from "./modules.js";
-import { mark, may, mayAffect, mayOpen, waiting } from "./parts.js";
+import { deploy, later, loaded, placeholder, using } from "./modules.js";
+import { mark, may, mayAffect, mayOpen, told, waiting } from "./parts.js";
 import { list as scheduleList, schedules } from "./schedules.js";
 import { list as serviceList, services, sorted } from "./services.js";
 import { watchStatus } from "./status.js";
@@ -69,13 +69,24 @@ function sentence(all) {
   return all.services.length === 0 ? "Nothing is deployed yet" : "All is well";
 }
 
+/** What an empty cluster shows in place of its lists. */
+const firstStep = () =>
+  h(
+    "section.panel.first",
+    { key: "first" },
+    h("h2", null, "Deploy your first app"),
+    h("p", null, "Run these commands in the folder of your project:"),
+    h("pre.command", { tabindex: 0 }, "narun init --host shop.example.com\nnarun up"),
+    h("p.soft", null, ...told("`init` writes a `narun.yaml`. A Compose file or a Procfile needs only `narun up`.")),
+  );
+
 export function page() {
   // All are asked for at once.
   const [live, found, due, deployed] = [watchStatus(), services(), schedules(), apps()];
   /** @type {Status | undefined} */
   const all = live.value;
   if (!all) return { title: "Now", content: [h("section.top", null, h("h1", null, "Now")), waiting(live)] };
-  const latest = changes();
+  const [latest, isEmpty] = [changes(), all.services.length === 0];
   const crons = all.services.filter((one) => one.mode === "cron").length;
   const running = sorted(found.value ?? []);
   const more = (/** @type {number} */ number, /** @type {string} */ page) =>
@@ -105,12 +116,15 @@ export function page() {
           mayAffect("service.deploy") && h("button.primary", { onclick: () => deploy() }, "Deploy"),
         ),
       ),
+      !isEmpty && may("service.read") && h("div.glance", { key: "glance" }, later("glance")?.glance()),
       questions(),
       all.problems.length > 0 && (loaded("problems")?.problems(all) ?? placeholder("problems")),
       h(
         "div.two",
         null,
-        may("service.read") &&
+        isEmpty && firstStep(),
+        !isEmpty &&
+          may("service.read") &&
           h(
             "section",
             null,
@@ -126,11 +140,12 @@ export function page() {
         h(
           "section",
           null,
-          may("service.read") && [
-            h("h2", null, "Schedules"),
-            due.value ? scheduleList(due.value.slice(0, SHOWN), true) : waiting(due),
-            more(due.value?.length ?? 0, "schedules"),
-          ],
+          !isEmpty &&
+            may("service.read") && [
+              h("h2", null, "Schedules"),
+              due.value ? scheduleList(due.value.slice(0, SHOWN), true) : waiting(due),
+              more(due.value?.length ?? 0, "schedules"),
+            ],
           all.leftover_runs.length > 0 && [
             h("h2.next", null, "Still running, although lost or deleted"),
             h(
@@ -142,7 +157,7 @@ export function page() {
             ),
           ],
           may("events.read") && [
-            h("h2", { class: may("service.read") ? "next" : null }, "Latest changes"),
+            h("h2", { class: !isEmpty && may("service.read") && "next" }, "Latest changes"),
             h(
               "ul.panel.log",
               null,

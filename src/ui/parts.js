@@ -41,8 +41,8 @@ export function mayAffect(action, ...specs) {
  */
 const VIEWS = {
   "": [["cluster.read"]],
-  services: [["service.read"], ["service.read", "service.deploy", "service.control"]],
   apps: [["service.read"]],
+  services: [["service.read"], ["service.read", "service.deploy", "service.control"]],
   schedules: [["service.read"], ["service.read", "service.deploy", "service.control"]],
   workflows: [
     ["workflow.read", "workflow.approve"],
@@ -51,7 +51,9 @@ const VIEWS = {
   ],
   jobs: [["job.read"], ["job.read", "job.run", "job.control", "logs.read"]],
   nodes: [["cluster.read"]],
-  files: [["file.list", "secret.list", "state.list", "service.read"]],
+  secrets: [["secret.list"]],
+  backups: [["service.read", "backup.manage"]],
+  files: [["file.list", "state.list"]],
   events: [["events.read"]],
   settings: [["cluster.read", "settings.manage", "notify.manage"]],
   access: [["token.manage", "ticket.manage", "audit.read"]],

@@ -1,10 +1,10 @@
-// The problems on the start page, each with its remedy and the last lines of the process that caused it.
+// Problems, each with its remedy and the last lines of the process that caused it.
 
 import { ask, call, named, query } from "./api.js";
-import { appHistory, failedRevision, linesOf } from "./app.js";
 import { button } from "./dialogs.js";
 import { h } from "./dom.js";
 import { history, lastLines } from "./failure.js";
+import { appHistory, failedRevision, linesOf } from "./history.js";
 import { redraw } from "./live.js";
 import { linkTo, mark, may, mayAffect, told } from "./parts.js";
 import { restore } from "./transfers.js";

@@ -1,8 +1,8 @@
 // The revisions of a service: who deployed what, and with which result.
 
 import { call, named, query } from "./api.js";
-import { compare } from "./compare.js";
-import { button } from "./dialogs.js";
+import { changes } from "./compare.js";
+import { button, dialog } from "./dialogs.js";
 import { h } from "./dom.js";
 import { hasOutput, history, showOutput } from "./failure.js";
 import { mark, mayAffect, table, told, waiting } from "./parts.js";
@@ -14,7 +14,7 @@ import { ago, exact } from "./words.js";
 export const shortCommit = (commit) => (commit ?? "").replace(/^([0-9a-f]{10})[0-9a-f]+/, "$1");
 
 /** The cell with a revision's tag and commit. @param {{ tag: string, commit: string | null }} revision */
-export const versionCell = ({ tag, commit }) =>
+const versionCell = ({ tag, commit }) =>
   h("td", null, h("span.tag", { title: tag }, tag), commit && h("small", { title: commit }, shortCommit(commit)));
 
 /** The cell that says who created a revision, and when. @param {{ by: string | null, author: string, at: string }} revision @param {boolean} isAutomatic */
@@ -27,7 +27,7 @@ export const authorCell = ({ by, author, at }, isAutomatic) =>
   );
 
 /** A revision as text, with its programs. The files of a folder are compared separately. @param {Revision} one */
-const whole = ({ spec, images, commit }) =>
+export const whole = ({ spec, images, commit }) =>
   [
     spec.trimEnd(),
     ...images
@@ -54,7 +54,7 @@ function revisionMark(one) {
 function compareButton(name, one, current) {
   const files = `v1/services/${named(name)}/files?${query({ revision: current.id, since: one.id })}`;
   const title = `From revision ${one.revision} to ${current.revision}`;
-  const onclick = () => compare(title, whole(one), whole(current), files);
+  const onclick = () => dialog(title, () => changes(whole(one), whole(current), files));
   return h("button", { "aria-label": `Compare revision ${one.revision}`, onclick }, "Compare");
 }
 

@@ -3,21 +3,22 @@
 import { call, named } from "./api.js";
 import { button } from "./dialogs.js";
 import { h, own } from "./dom.js";
+import { history } from "./failure.js";
+import { siteLink } from "./glance.js";
 import { lookIf, redraw } from "./live.js";
 import { output } from "./output.js";
 import { mark, may, table, told } from "./parts.js";
 import { CHANGES } from "./services.js";
+import { trafficCharts, trafficOf } from "./traffic.js";
 import { ago, ahead, exact } from "./words.js";
 
 /**
  * @typedef {import("./types").Route} Route
- * @typedef {import("./types").RouteTraffic} RouteTraffic
  * @typedef {import("./types").Certificate} Certificate
  * @typedef {import("./parts.js").Kind} Kind
- * @typedef {{ at: number, routes: (RouteTraffic & { rate: number | null })[] }} Figures
  */
 
-/** How often routes and their figures are requested, in milliseconds. Neither has events. */
+/** How often routes are requested, in milliseconds. Their states have no events. */
 const EVERY = 5_000;
 
 /** @type {Record<string, Kind>} */
@@ -36,23 +37,12 @@ const logged = new Set();
 /** @param {{ host: string, path: string }} route */
 const location = ({ host, path }) => host + path.replace(/\/$/, "");
 
-/** Adds the requests per second since the last response. @param {{ routes: RouteTraffic[] }} now @param {Figures} [before] @returns {Figures} */
-function withRates(now, before) {
-  const at = performance.now();
-  const routes = now.routes.map((route) => {
-    const earlier = before?.routes.find((one) => location(one) === location(route))?.requests ?? 0;
-    return { ...route, rate: before ? (1000 * Math.max(0, route.requests - earlier)) / (at - before.at) : null };
-  });
-  return { at, routes };
-}
-
-/** @param {Route} route @param {Figures | undefined} figures */
+/** @param {Route} route @param {import("./types").ServiceTraffic | undefined} figures */
 function routeRow(route, figures) {
-  const { methods, port, redirect, state, tls, upstream } = route;
+  const { methods, port, redirect, state, upstream } = route;
   const other = redirect ? `redirect to ${redirect}` : route.static ? `files in ${route.static}` : upstream;
   const used = figures?.routes.find((one) => location(one) === location(route));
   const [name, failure] = [location(route), used?.failures[0]];
-  const link = { href: `${tls === "off" ? "http" : "https"}://${name}`, target: "_blank", rel: "noreferrer" };
   return h(
     "tr",
     { key: `${name} ${methods.join()}` },
@@ -60,27 +50,16 @@ function routeRow(route, figures) {
       "th",
       { scope: "row" },
       mark(KINDS[state] ?? "bad", state),
-      name.startsWith("*") ? name : h("a", link, name),
+      siteLink(route),
       h("small", null, [state !== "active" && state, methods.join(", ")].filter(Boolean).join(" · ")),
     ),
     h("td.wide", null, other ?? `port ${port}`),
-    h(
-      "td.num",
-      null,
-      (used?.requests ?? 0).toLocaleString("en"),
-      used?.rate != null && h("small", null, `${used.rate.toFixed(1)}/s`),
-    ),
+    h("td.num", null, (used?.requests ?? 0).toLocaleString("en")),
     h(
       "td.num",
       null,
       (used?.server_errors ?? 0).toLocaleString("en"),
       failure && h("small", { title: failure.detail }, `${failure.cause}, ${ago(failure.at)}`),
-    ),
-    h(
-      "td.wide.num",
-      null,
-      used?.latency_mean_ms != null && `${used.latency_mean_ms.toFixed(1)} ms`,
-      used?.latency_p99_ms != null && h("small", null, `99 % within ${used.latency_p99_ms} ms`),
     ),
   );
 }
@@ -126,7 +105,7 @@ export function routes({ service: name, revision }) {
   const all = lookIf("service.read", "v1/routes", { ...interest, when: CHANGES, of: name }).value ?? [];
   const routes = all.filter((route) => route.service === name);
   if (routes.length === 0) return null;
-  const figures = lookIf("service.read", `v1/services/${named(name)}/traffic`, { ...interest, take: withRates }).value;
+  const figures = trafficOf(name);
   const isSecured = routes.some((route) => route.tls !== "off");
   /** @type {Certificate[]} */
   const known = (isSecured && lookIf("service.read", "v1/certificates", interest).value) || [];
@@ -140,12 +119,13 @@ export function routes({ service: name, revision }) {
     "section",
     { key: "routes" },
     h("h2", null, "Routes"),
+    trafficCharts([name], history(name).value ?? []),
     table({
       id: "routes",
       items: routes,
       empty: "",
       row: (route) => routeRow(route, figures),
-      head: ["Route", ["Target", "wide"], ["Requests", "num"], ["Errors", "num"], ["Latency", "num wide"]],
+      head: ["Route", ["Target", "wide"], ["All requests", "num"], ["All errors", "num"]],
     }),
     h(
       "p.buttons",

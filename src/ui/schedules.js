@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { lookIf } from "./live.js";
 import { deploy, using } from "./modules.js";
 import { kindOf, mark, may, mayAffect, runs, table, waiting } from "./parts.js";
-import { ahead, count, exact } from "./words.js";
+import { ago, ahead, count, exact } from "./words.js";
 
 /**
  * @typedef {import("./types").Cron} Cron
@@ -20,6 +20,12 @@ export const schedules = () => lookIf("service.read", `v1/cron?runs=${RUNS_SHOWN
 
 /** @param {Cron} cron */
 const last = (cron) => cron.rows?.find((row) => row.run_id);
+
+/** @param {Cron} cron */
+function lastRun(cron) {
+  const run = last(cron);
+  return run && h("small", { title: exact(run.scheduled_at) }, `${run.status}, ${ago(run.scheduled_at)}`);
+}
 
 /** @param {Cron} cron */
 function state(cron) {
@@ -48,7 +54,7 @@ export function list(all, isBrief = false) {
         { key: cron.service },
         h("th", { scope: "row" }, state(cron), h("a", { href: `#/schedules/${named(cron.service)}` }, cron.service)),
         !isBrief && h("td.wide", null, h("code", null, cron.cron_schedule), h("small", null, cron.timezone)),
-        h("td", null, cron.rows ? runs(cron.rows) : h("span.soft", null, "unknown")),
+        h("td", null, cron.rows ? runs(cron.rows) : h("span.soft", null, "unknown"), lastRun(cron)),
         h("td.num.soft", { title: exact(cron.next[0]) }, cron.suspended ? "paused" : ahead(cron.next[0])),
         !isBrief &&
           h(

@@ -92,9 +92,9 @@ await page.keyboard.press("Escape");
 // A failed update shows the last lines of the process that failed, and cannot be returned to.
 commit("v2", 3);
 await assert.rejects(command(node, "up", shop, "--tag", "v2"), /rolled back/);
-await problems.getByText("worker <b>v2</b> exits").waitFor();
+await problems.getByText("worker <b>v2</b> exits").first().waitFor();
 await revision(2).getByText("rolled back").first().waitFor();
-assert.deepEqual(await revision(2).getByRole("button").allTextContents(), ["Output"]);
+assert.deepEqual(await revision(2).getByRole("button").allTextContents(), ["Output", "Changes"]);
 await accessible(page, "app");
 await shot(page, "app");
 await button("Output of revision 2").click();
@@ -139,15 +139,15 @@ const reader = await open(node, { width: 390, words: ["--role", "read"] });
 await go(reader, "apps/shop");
 await button("Output of revision 1", reader).waitFor();
 await reader.getByText("The storefront").waitFor();
-assert.equal(await reader.getByRole("button", { name: /^(Down|Roll back)/ }).count(), 0);
+assert.equal(await reader.getByRole("button", { name: /^(Delete|Roll back)/ }).count(), 0);
 assert.deepEqual(await overflowing(reader), []);
 await shot(reader, "app-390");
 await reader.context().close();
 
-// Down shows its impact first.
-await button("Down").click();
+// A deletion shows its impact first.
+await button("Delete app").click();
 await dialog.getByRole("list", { name: "Consequences" }).getByText("shop-web").first().waitFor();
-await button("Down", dialog).click();
+await button("Delete app", dialog).click();
 await page.getByText("No apps yet").waitFor();
 
 // This service crashes at its first start.

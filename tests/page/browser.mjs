@@ -120,8 +120,8 @@ export const overflowing = (page) =>
   );
 
 /** Takes a picture, for people. */
-export async function shot(page, name) {
-  if (shots) await page.screenshot({ path: path.join(shots, `${name}.png`) });
+export async function shot(page, name, fullPage = false) {
+  if (shots) await page.screenshot({ path: path.join(shots, `${name}.png`), fullPage });
 }
 
 /** Waits until something is so. */

@@ -17,6 +17,8 @@ const parts = [
   `jobs/${job.job_id}`,
   "nodes",
   "nodes/n2",
+  "secrets",
+  "backups",
   "files",
   "events",
   "access",

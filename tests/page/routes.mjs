@@ -21,7 +21,11 @@ await go(page, "services/web");
 const row = page
   .locator("#routes tbody tr")
   .filter({ has: page.getByRole("link", { name: "shop.test", exact: true }) });
-await row.getByText(/99 % within/).waitFor();
+await row
+  .locator("td.num", { hasText: /^[1-9]/ })
+  .first()
+  .waitFor();
+await page.getByRole("img", { name: /^Requests per minute/ }).waitFor();
 await page.locator("#certificates").getByText("secure.test").first().waitFor();
 
 await button("Access log").click();

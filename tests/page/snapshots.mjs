@@ -8,7 +8,7 @@ const page = await open(nodes[0]);
 /** @param {string | RegExp} name @param {import("playwright-core").Page | import("playwright-core").Locator} within */
 const button = (name, within = page) => within.getByRole("button", { name });
 
-await go(page, "files");
+await go(page, "backups");
 await button("Take a snapshot of db-0").click();
 const row = page.locator("#snapshots tbody tr");
 await row.getByRole("img", { name: /no backup/ }).waitFor();

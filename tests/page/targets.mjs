@@ -9,7 +9,7 @@ const dialog = page.getByRole("dialog");
 /** @param {string} name @param {import("playwright-core").Page | import("playwright-core").Locator} within */
 const press = (name, within = page) => within.getByRole("button", { name, exact: true }).click();
 
-await go(page, "files");
+await go(page, "backups");
 await press("New backup target");
 const fields = {
   Name: "offsite",

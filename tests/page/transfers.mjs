@@ -16,7 +16,7 @@ await button("Scale").click();
 await dialog.getByText(/its own, empty volumes/).waitFor();
 await page.keyboard.press("Escape");
 
-await go(page, "files");
+await go(page, "backups");
 const [download] = await Promise.all([page.waitForEvent("download"), button(/^Download snapshot/).click()]);
 assert.match(download.suggestedFilename(), /^db-0-data-[0-9a-f]{12}\.tar$/);
 assert.ok((await readFile(await download.path())).includes("content of the volume"));

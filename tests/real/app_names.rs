@@ -1,9 +1,12 @@
 //! An app as the target of commands, and the short names in its folder.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
+use crate::api::Beside;
 use crate::cluster::{Answer, Cluster, eventually, text};
 
 const SHOP: &str = "
@@ -56,10 +59,34 @@ fn commands_accept_an_app_and_the_keys_of_its_parts() {
     assert_eq!(rows("app info -o json")[0]["app"], "shop");
     node.run(&["app", "info"]).refused(2, &[]);
 
+    assert_eq!(rows("cron next report -n 2 -o json")[0].as_array().unwrap().len(), 2);
+
+    // A part that is added later is followed too, and the failure of its instance is a problem of the app.
+    let mut logs = Beside(node.command(&["logs", "shop", "-f", "--tail", "1"]).stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(logs.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    lines.next().unwrap();
+    let gate = cluster.file("gate", "");
+    let later = format!(
+        "  later: {{command: 'echo later; while [ -e {gate} ]; do sleep 0.1; done; exit 3', volumes: [{{name: a, path: a}}]}}\n"
+    );
+    std::fs::write(&file, format!("{SHOP}{later}")).unwrap();
+    run("up").done();
+    assert!(lines.any(|line| line.contains("shop-later-0")));
+    eventually("the volume", || (rows("volume list later -o json")[0][0]["service"] == "shop-later").then_some(()));
+    std::fs::remove_file(gate).unwrap();
+    let has_instance =
+        |status: &Value| status["problems"].as_array().unwrap().iter().any(|it| it["kind"] == "instance");
+    eventually("the problem", || has_instance(&rows("status shop -o json")[0]).then_some(()));
+    std::fs::write(&file, SHOP).unwrap();
+    run("up -y").done();
+
     // A service keeps its name, and its problem is not the app's.
-    node.ok(&["deploy", "--name", "worker", "--tag", "v1", "/bin/false"]);
+    node.ok(&["deploy", "--name", "worker", "--tag", "v1", &cluster.script("worker", "echo own; exit 1")]);
     assert_eq!(rows("service info worker -o json")[0]["service"], "worker");
     eventually("a problem", || (run("status --check").code == 1).then_some(()));
     assert_eq!(rows("status shop --check -o json")[0]["problems"], json!([]));
+    // So does a deleted one that has left output.
+    node.ok(&["service", "delete", "worker", "-y", "--keep-data"]);
+    assert!(column(&rows("logs worker --raw"), "app_name").iter().all(|name| name == "worker"));
     assert_eq!(rows("down -y -o json")[0]["app"], "shop");
 }

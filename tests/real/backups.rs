@@ -88,7 +88,7 @@ fn every_snapshot_of_sqlite_under_a_writer_is_a_sound_database() {
     }
 }
 
-fn postgres_programs() -> Option<PathBuf> {
+pub(crate) fn postgres_programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
     versions.filter_map(|version| Some(version.ok()?.path().join("bin"))).find(|bin| bin.join("pgbench").exists())
 }

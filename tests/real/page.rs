@@ -132,6 +132,13 @@ fn apps_and_revisions_are_shown_and_rolled_back_on_the_page() {
 }
 
 #[test]
+fn the_daily_work_with_an_app_takes_two_clicks() {
+    let (mut cluster, ingresses) = crate::traffic::fixture::cluster(2, 1);
+    let more = json!({ "folder": cluster.dir().join("shop"), "port": ingresses[0].http });
+    drive(&mut cluster, "daily.mjs", more);
+}
+
+#[test]
 fn the_web_ui_changes_settings_and_targets_and_shows_hosts() {
     drive(&mut Cluster::start_with(2, &["--http", "off"]), "settings.mjs", json!({}));
 }

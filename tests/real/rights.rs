@@ -42,7 +42,7 @@ impl Client<'_> {
         String::from_utf8_lossy(&curl.args(options).arg(format!("{}{path}", self.url)).output().unwrap().stdout).into()
     }
 
-    fn spawn(&self, words: &[&str]) -> Child {
+    pub(crate) fn spawn(&self, words: &[&str]) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_narun"));
         command.args(words).env("NARUN_API", &self.url).env("NARUN_TOKEN", &self.token);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

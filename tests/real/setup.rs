@@ -180,6 +180,11 @@ fn three_commands_lead_from_bare_hosts_to_https() {
     assert!(!world.run("status").stderr.contains("cluster:"), "only a change names the cluster");
     assert_eq!(world.run("exec app-web-0 -- /busybox cat /index.html").done(), "welcome\n");
 
+    assert_eq!(world.run("run -- /busybox cat /index.html").done(), "welcome\n");
+    let forward = world.command("forward web 0:3000").stdout(Stdio::piped()).spawn().unwrap();
+    let (_forward, address) = crate::forward::listening(forward);
+    assert_eq!(world.sh(&format!("curl -q -sf --noproxy '*' http://{address}/")).done(), "welcome\n");
+
     let mut ui = Dev(world.command("ui --no-open").stdout(Stdio::piped()).spawn().unwrap());
     let link = BufReader::new(ui.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let (url, code) = link.split_once("#code=").unwrap();

@@ -190,6 +190,27 @@ fn several_people_are_at_one_job_and_leave_it() {
 }
 
 #[test]
+fn a_console_of_a_service_is_left_and_entered_again() {
+    let cluster = Cluster::start(1);
+    let Some(screen) = Screen::at(&cluster[0], "run") else { return };
+    cluster[0].ok(&["deploy", "--config", &cluster.file("web.yaml", SLEEPER), "--wait"]);
+    screen.enter("$narun run -e PS1='job> ' web -- sh -i");
+    screen.shows("job>");
+    screen.enter("kept=$COLOUR-$(stty size | tr ' ' x); echo set");
+    screen.shows("set");
+    screen.press(&["C-]", "C-]", "C-]"]);
+    screen.is_home();
+    cluster[0].ok(&["service", "restart", "web", "--wait"]);
+    screen.enter(&format!("clear; $narun job attach {}", cluster[0].json(&["job", "list"])[0]["job_id"]));
+    eventually("the prompt", || screen.text().trim_end().ends_with("job>").then_some(()));
+    screen.enter("echo $kept; exit 4");
+    screen.shows("red-30x100");
+    screen.is_home();
+    screen.enter("echo ended with $?");
+    screen.shows("ended with 4");
+}
+
+#[test]
 fn a_job_is_followed_over_all_its_attempts_and_replayed() {
     let cluster = Cluster::start(3);
     let script = "echo attempt $NARUN_JOB_ATTEMPT; test $NARUN_JOB_ATTEMPT = 3";

@@ -34,6 +34,7 @@ pub(crate) fn revision_of(app: &AppView, view: &AppRevisionView) -> AppRevision 
         current: view.id == app.current.id,
         tag: revision.tag.clone(),
         commit: revision.commit.clone(),
+        message: revision.message.clone(),
         by: revision.by.clone(),
         author: revision.author_name.clone(),
         at: revision.at.to_string(),
@@ -42,6 +43,7 @@ pub(crate) fn revision_of(app: &AppView, view: &AppRevisionView) -> AppRevision 
         outcome,
         failure: failure.cloned().map(failure_of),
         changed: changed.map(|part| (part.service.to_string(), part.revision)).collect(),
+        services: revision.parts.iter().map(|part| (part.service.to_string(), part.revision)).collect(),
         notes: revision.notes.clone(),
     }
 }

@@ -26,7 +26,7 @@ use narun_ledger::raft::AWAITED_WITHIN;
 use narun_node::logs::copies::CopiedEvents;
 use narun_node::sessions::{Answer, Question as Ask, Session, SessionBackend, Typed};
 
-use crate::jobs::lookup::{find, waits_for};
+use crate::jobs::lookup::{find, revision_of, waits_for};
 use crate::state::ApiState;
 
 /// Maximum number of events buffered for a slow reader.
@@ -65,7 +65,8 @@ impl Followed {
     /// Starts following a job. Input from `keys` goes to the running attempt.
     pub(crate) fn begin(state: ApiState, job: Job, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
         let (tell, heard) = mpsc::channel(EVENTS_MAX);
-        let mut follower = Follower { state, job, wanted, tell, keys };
+        let is_piped = revision_of(&job.new.body).is_ok_and(|it| it.one_off.is_some_and(|it| it.takes_input));
+        let mut follower = Follower { state, job, wanted, tell, keys, is_piped, resumption: None };
         let mut running = JoinSet::new();
         running.spawn(async move {
             if let Err(Stop::Forgotten) = follower.run().await {
@@ -90,6 +91,10 @@ struct Follower {
     wanted: JobEvents,
     tell: mpsc::Sender<Heard>,
     keys: mpsc::Receiver<Typed>,
+    /// Whether the job reads a pipe.
+    is_piped: bool,
+    /// What the next session must be told about the input that the last one has carried.
+    resumption: Option<Typed>,
 }
 
 /// Why following stopped.
@@ -211,11 +216,20 @@ impl Follower {
             Ok(session) => session,
             Err(why) => return Ok(Err(why)),
         };
-        let Self { state, job, tell, keys, .. } = self;
+        let Self { state, job, tell, keys, is_piped, resumption, .. } = self;
         let mut last = from.after;
         // A program that does not read its input must not block its output.
         let mut typing = pin!(async {
+            if let Some(typed) = resumption {
+                // The output side notices a broken session.
+                let _ = way_in.send(typed).await;
+            }
             while let Some(typed) = keys.recv().await {
+                match typed {
+                    Typed::Input(_) if *is_piped => *resumption = Some(Typed::InputLost),
+                    Typed::InputEnd if *is_piped => drop(resumption.get_or_insert(Typed::InputEnd)),
+                    _ => {}
+                }
                 if way_in.send(&typed).await.is_err() {
                     break;
                 }

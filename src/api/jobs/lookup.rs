@@ -5,6 +5,7 @@ use narun_client::wire::jobs::Queue;
 use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_crdt::revision::Revision;
+use narun_engine::access::{Intent, Object};
 use narun_engine::view::{NodeStatus, name_of};
 use narun_ledger::job::{Job, JobBody, JobPage, JobQuery, JobState, PAGE_MAX, QueueCounts};
 use narun_ledger::question::{Answer, Question};
@@ -53,9 +54,7 @@ pub(crate) async fn page(state: &ApiState, query: JobQuery) -> Result<JobPage, R
         answer => Err(refused(state, &answer, "cannot look up jobs").await),
     };
     let Some(scope) = state.access.scope() else { return ask(query).await };
-    let is_visible = |job: &Job| {
-        spec_of(&job.new.body).is_ok_and(|spec| narun_engine::access::Object::of_job(&spec).is_in_scope(scope))
-    };
+    let is_visible = |job: &Job| Object::of_stored_job(&job.new.body).is_some_and(|job| job.is_in_scope(scope));
     let (mut page, limit) = (ask(query.clone()).await?, query.limit as usize);
     page.jobs.retain(is_visible);
     while page.jobs.len() < limit && page.next.is_some() {
@@ -72,6 +71,10 @@ pub(crate) async fn page(state: &ApiState, query: JobQuery) -> Result<JobPage, R
 
 pub(crate) fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
     minicbor::decode(&body.0).map_err(|_| unreadable())
+}
+
+pub(crate) fn intent_to_use(body: &JobBody) -> Result<Intent, Refusal> {
+    Intent::use_job(&revision_of(body)?).ok_or_else(unreadable)
 }
 
 fn unreadable() -> Refusal {

@@ -6,6 +6,7 @@
 pub(crate) mod follow;
 pub(crate) mod legacy;
 pub(crate) mod lookup;
+pub(crate) mod one_off;
 pub(crate) mod screen;
 pub(crate) mod sessions;
 pub(crate) mod submits;
@@ -44,7 +45,7 @@ use narun_spec::{RunMode, ServiceSpec};
 use crate::access::caller::{Detail, Subject};
 use crate::blobs::containers::with_container;
 use crate::files::new_file;
-use crate::jobs::lookup::{all_queues, find, page, queue_counts, revision_of, spec_of, waits_for};
+use crate::jobs::lookup::{all_queues, find, intent_to_use, page, queue_counts, revision_of, spec_of, waits_for};
 use crate::jobs::submits::Submits;
 use crate::ledger_client::{is_upgraded, propose, random, refused};
 use crate::names::service_name;
@@ -115,7 +116,7 @@ pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted,
         check_resubmission(id, &spec_of(&existing.new.body)?, &spec)?;
     }
     let subject = Subject((id == own).then(|| format!("{} {id}", spec.name)));
-    let (mut command, secrets) = (command_of(&spec, &revision_of(&body)?.images), spec.secrets());
+    let (mut command, secrets) = (command_of(&spec, &revision_of(&body)?), spec.secrets());
     if !secrets.is_empty() {
         let (words, secrets) = (command.splitn(2, ' ').map(str::to_owned), secrets.into_iter().cloned().collect());
         command =
@@ -145,6 +146,9 @@ pub(crate) async fn spec(
 ) -> Result<Json<wire::NewJob>, ApiError> {
     let job = find(&state, &id).await?;
     let (revision, mut spec) = (revision_of(&job.new.body)?, spec_of(&job.new.body)?);
+    if let Some([program, args @ ..]) = revision.one_off.as_ref().map(|it| &it.command[..]) {
+        (spec.command, spec.release.command_args, spec.args) = (Some(program.clone()), Some(args.to_vec()), Vec::new());
+    }
     // A caller that may submit the job again needs the whole URL, and could read it from within the job.
     let may_run = state.access.grant().is_none_or(|grant| grant.permits(Action::JobRun));
     if spec.checkout().is_some() && !(may_run && state.authorize(Intent::UseJob(Box::new(spec.clone()))).await.is_ok())
@@ -254,11 +258,16 @@ fn query_of(asked: &wire::Jobs) -> Result<JobQuery, Refusal> {
 
 /// Checks that the caller may run a job again, or send it input.
 pub(crate) async fn may_use(state: &ApiState, job: &Job) -> Result<(), Refusal> {
-    state.authorize(Intent::UseJob(Box::new(spec_of(&job.new.body)?))).await
+    state.authorize(intent_to_use(&job.new.body)?).await
 }
 
 /// Checks that the caller may submit a job again.
 async fn may_repeat(state: &ApiState, job: &Job) -> Result<(), Refusal> {
+    if revision_of(&job.new.body)?.one_off.is_some_and(|it| it.takes_input) {
+        let (id, name) = (job.run.id, spec_of(&job.new.body)?.name);
+        let text = format!("job `{id}` had piped input, which is not stored");
+        return Err(Refusal::conflict(text).hint(format!("use `narun run {name} -- COMMAND` again")));
+    }
     may_use(state, job).await?;
     let Some(StepOf { workflow_run: id, step }) = job.new.step else { return Ok(()) };
     match crate::workflows::lookup::find(state, &id.to_string()).await {
@@ -283,6 +292,9 @@ pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) 
 /// A job's command and arguments.
 fn words_of(body: &JobBody) -> Result<Vec<String>, Refusal> {
     let (revision, spec) = (revision_of(body)?, spec_of(body)?);
+    if let Some(one_off) = revision.one_off {
+        return Ok(one_off.command);
+    }
     let program = revision.images.first().filter(|image| image.is_binary()).map(|image| &image.file_name);
     Ok(spec.command.iter().chain(program).chain(spec.all_args()).cloned().collect())
 }
@@ -390,18 +402,28 @@ pub(crate) fn job_of(view: &View, job: &Job) -> wire::Job {
     let run = &job.run;
     let revision = minicbor::decode::<Revision>(&job.new.body.0).ok();
     let spec = revision.as_ref().and_then(|revision| ServiceSpec::from_stored(&revision.spec).ok());
-    let images = revision.as_ref().map_or(&[][..], |revision| &revision.images);
     let end: Option<&RunEnd> = run.end.as_ref().or(run.last_failure.as_ref());
     let state = job.state();
+    let kind = match () {
+        () if job.new.step.is_some() => "step",
+        () if revision.as_ref().is_some_and(|revision| revision.one_off.is_some()) => "run",
+        () if spec.as_ref().is_some_and(ServiceSpec::is_build) => "build",
+        () => "job",
+    };
     wire::Job {
         job_id: run.id.to_string(),
+        kind: kind.to_owned(),
         name: spec.as_ref().map(|spec| spec.name.to_string()).unwrap_or_default(),
         description: spec.as_ref().map(|spec| spec.description.clone()).unwrap_or_default(),
         state: state.word().into(),
         cancelled: job.is_cancelled,
         queue: job.new.queue.to_string(),
         priority: job.new.priority,
-        command: spec.as_ref().map(|spec| command_of(spec, images)).unwrap_or_default(),
+        command: spec
+            .as_ref()
+            .zip(revision.as_ref())
+            .map(|(spec, revision)| command_of(spec, revision))
+            .unwrap_or_default(),
         argv: Vec::new(),
         checkout: None,
         owner: job.new.owner.clone(),
@@ -444,7 +466,10 @@ fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
 }
 
 /// A command line for display, truncated to `COMMAND_LEN_MAX`.
-fn command_of(spec: &ServiceSpec, images: &[Image]) -> String {
+fn command_of(spec: &ServiceSpec, Revision { images, one_off, .. }: &Revision) -> String {
+    if let Some(one_off) = one_off {
+        return quoted(one_off.command.iter().map(String::as_str));
+    }
     let step = of_step(spec);
     if let Some([line]) = step.as_deref() {
         return line.clone();

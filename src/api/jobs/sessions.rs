@@ -37,7 +37,7 @@ use super::screen::Drawn;
 use super::{job_of, may_use, subject_of};
 use crate::access::credentials::PROTOCOL;
 use crate::access::recording;
-use crate::jobs::lookup::{find, spec_of};
+use crate::jobs::lookup::{find, intent_to_use, spec_of};
 use crate::server::error::{ApiError, Params};
 use crate::server::stream::{ALIVE_EVERY, Form, Piece, no_websocket};
 use crate::services::logs::time_of;
@@ -153,7 +153,7 @@ fn connect(
 }
 
 /// Tells a client that its token has ended, if it has.
-async fn say_why(state: &ApiState, mut out: SplitSink<WebSocket, Message>) {
+pub(crate) async fn say_why(state: &ApiState, mut out: SplitSink<WebSocket, Message>) {
     if let Some(refusal) = state.access.ended() {
         // The client may have stopped reading.
         let _ = timeout(REASON_WITHIN, out.send(refused(refusal))).await;
@@ -260,7 +260,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         return Err(Refusal::conflict(text).hint("upgrade it to 0.14 or later"));
     }
     let intent = match &job {
-        Some(body) => Intent::UseJob(Box::new(spec_of(body)?)),
+        Some(body) => intent_to_use(body)?,
         None => Intent::Enter(instance.service.clone()),
     };
     state.authorize(intent).await?;
@@ -278,10 +278,8 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let shown = recording::redacted(state, &new.command, &secrets, true).await;
     let words = user.iter().flat_map(|user| ["--user", user, "--"]).chain(shown.iter().map(String::as_str));
     state.note("exec", subject, super::quoted(words)).await;
-    // The parts of a grant are not encoded, and the other node checks only the name of a service.
-    let grant = state.access.grant().map(|it| Box::new(Grant { scope: &it.scope | &it.parts, ..it.clone() }));
     let (command, env) = (new.command, new.env.into_iter().collect());
-    let question = Question::Exec { instance, job, command, env, terminal, grant, user };
+    let question = Question::Exec { instance, job, command, env, terminal, grant: grant_for_peer(state), user };
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {
         let name = name_of(&state.node.view(), &node);
@@ -290,6 +288,11 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
     let mut drawn = Drawn::new(new.screen);
     terminal.iter().for_each(|size| drawn.resize(*size));
     Ok((session.answers, session.keys, drawn))
+}
+
+/// The caller's grant. Its parts are not encoded, and the other node checks only the name of a service.
+pub(crate) fn grant_for_peer(state: &ApiState) -> Option<Box<Grant>> {
+    state.access.grant().map(|it| Box::new(Grant { scope: &it.scope | &it.parts, ..it.clone() }))
 }
 
 /// Finds the node that runs an instance or a job.
@@ -356,13 +359,14 @@ fn place_of_job(job: Job) -> Result<(NodeKey, InstanceId, Option<JobBody>), Refu
 }
 
 /// Relays a command's input and output, and returns the final message, if any.
-async fn carry(
+pub(crate) async fn carry(
     (mut answers, mut keys, mut drawn): (Answers, Keys, Drawn),
     out: &mut SplitSink<WebSocket, Message>,
     told: &mut SplitStream<WebSocket>,
 ) -> Option<Message> {
     let (resize, mut resized) = watch::channel(None);
     let show = async {
+        let mut alive = interval_at(Instant::now() + ALIVE_EVERY, ALIVE_EVERY);
         loop {
             let answer = tokio::select! {
                 biased;
@@ -374,22 +378,24 @@ async fn carry(
                     resized.borrow_and_update().iter().for_each(|size| drawn.resize(*size));
                     continue;
                 }
+                // Proxies close connections that are idle for a minute.
+                _ = alive.tick() => {
+                    out.send(Message::Ping(Bytes::new())).await.ok()?;
+                    continue;
+                }
                 answer = answers.next() => answer,
             };
             let event = match answer {
                 Some(Ok(Answer::Event(event))) if drawn.takes(&event) => continue,
                 Some(Ok(Answer::Event(event))) => event,
-                // Proxies close connections that are idle for a minute.
-                Some(Ok(Answer::Alive)) => {
-                    out.send(Message::Ping(Bytes::new())).await.ok()?;
-                    continue;
-                }
+                Some(Ok(Answer::Alive)) => continue,
                 Some(Ok(Answer::Refused(message, hint))) => {
                     return Some(text(&JobEvent::Refused { message, hint }));
                 }
                 Some(Ok(Answer::End)) | None => return None,
                 Some(Err(error)) => {
-                    let message = format!("lost the connection to the node, which stops the command: {error}");
+                    let message =
+                        format!("lost the connection to the instance's node, which ends the session: {error}");
                     return Some(text(&JobEvent::Refused { message, hint: None }));
                 }
             };
@@ -416,7 +422,7 @@ async fn carry(
     }
 }
 
-pub(super) fn upgraded(
+pub(crate) fn upgraded(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<WebSocketUpgrade, Refusal> {
     upgrade.map(|upgrade| upgrade.protocols([PROTOCOL])).map_err(no_websocket)
@@ -444,11 +450,11 @@ async fn next_typed(told: &mut SplitStream<WebSocket>) -> Option<Typed> {
     }
 }
 
-fn refused(refusal: Refusal) -> Message {
+pub(crate) fn refused(refusal: Refusal) -> Message {
     text(&JobEvent::Refused { message: refusal.message, hint: refusal.hint })
 }
 
-fn text(event: &JobEvent) -> Message {
+pub(crate) fn text(event: &JobEvent) -> Message {
     Message::Text(serde_json::to_string(event).expect("events can be written as JSON").into())
 }
 

@@ -61,14 +61,12 @@ pub(crate) async fn query(
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
     let over = CancellationToken::new();
     let (seen, shown) = watch::channel(Seen::default());
-    let of_part = |part| match query.requests_of {
-        Some(_) => LogQuery { requests_of: Some(part), ..query.clone() },
-        None => LogQuery { service: Some(part), ..query.clone() },
-    };
+    let later = later_parts(state.clone(), query.clone(), parts.clone(), over.clone());
     // A deleted service may have had the app's name.
-    let queries = parts.into_iter().map(of_part).chain([query.clone()]);
+    let queries = parts.into_iter().map(|part| of_part(&query, part)).chain([query.clone()]);
     let streams = queries.map(|query| state.logs.query(query, over.clone())).collect::<Result<_, _>>()?;
     let items = combine(streams, query.follow).filter(move |item| std::future::ready(is_visible(item)));
+    let items = futures::stream::select(items, later);
     let items = items.filter_map(move |item| {
         seen.send_if_modified(|seen| seen.take(&item));
         std::future::ready(event_of(item))
@@ -92,6 +90,33 @@ pub(crate) async fn query(
     Ok(form.answer(pieces, (ending, access), |message| LogEvent::Notice { message }))
 }
 
+fn of_part(query: &LogQuery, part: ServiceName) -> LogQuery {
+    match query.requests_of {
+        Some(_) => LogQuery { requests_of: Some(part), ..query.clone() },
+        None => LogQuery { service: Some(part), ..query.clone() },
+    }
+}
+
+/// Follows the parts that a followed app gains. `known` are its present parts.
+fn later_parts(
+    state: ApiState,
+    query: LogQuery,
+    known: Vec<ServiceName>,
+    over: CancellationToken,
+) -> impl futures::Stream<Item = LogItem> {
+    let is_endless = query.follow && query.run.is_none() && query.until_ns.is_none() && !known.is_empty();
+    let added = futures::stream::unfold(known, move |mut known| {
+        let (state, query, over) = (state.clone(), query.clone(), over.clone());
+        async move {
+            let new = |_: &_| parts_of(&state, &query).into_iter().find(|part| !known.contains(part));
+            let part = if is_endless { state.node.when(new).await } else { None }?;
+            known.push(part.clone());
+            Some((futures::stream::iter(state.logs.query(of_part(&query, part), over)).flatten().boxed(), known))
+        }
+    });
+    added.boxed().flatten_unordered(None).filter(|item| std::future::ready(!matches!(item, LogItem::Live)))
+}
+
 /// The parts of the app that a query names in place of a service.
 fn parts_of(state: &ApiState, query: &LogQuery) -> Vec<ServiceName> {
     let view = state.node.view();
@@ -99,7 +124,8 @@ fn parts_of(state: &ApiState, query: &LogQuery) -> Vec<ServiceName> {
     let name = name.filter(|name| view.service(name).is_none());
     let apps = view.apps.all.values().filter(|app| Some(app.name.as_str()) == name);
     let parts = apps.flat_map(|app| &app.current.revision.parts).map(|part| &part.service);
-    parts.filter(|part| state.access.covers(Named::Service, part.as_str())).cloned().collect()
+    // The view of a token has only the services in its scope.
+    parts.filter(|part| view.service(part.as_str()).is_some()).cloned().collect()
 }
 
 /// The services that a query names, except the proxy.

@@ -4,6 +4,7 @@ pub(crate) mod builds;
 pub mod contents;
 pub(crate) mod endpoints;
 mod failures;
+pub(crate) mod forward;
 pub(crate) mod images;
 pub(crate) mod instances;
 pub(crate) mod logs;

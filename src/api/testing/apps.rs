@@ -40,6 +40,7 @@ pub fn app_revision(number: u32, outcome: AppOutcome) -> AppRevisionView {
         parts: vec![part],
         tag: format!("v{number}"),
         commit: None,
+        message: None,
         author: NodeKey([1; 32]),
         author_name: "n1".to_owned(),
         at: Wall(1_000),

@@ -6,7 +6,9 @@ use std::path::Path;
 
 use narun_client::wire::Service;
 use narun_client::wire::apps::App;
+use narun_client::wire::states::ServiceMode;
 use narun_client::{Client, ClientError};
+use narun_core::logs::parse_instance;
 use narun_spec::app::Variant;
 use narun_spec::app::compose::Deployed;
 
@@ -21,7 +23,7 @@ pub(crate) enum Named {
 }
 
 /// The name of the app that `narun up` would deploy from the current folder.
-fn in_folder() -> Option<String> {
+pub(crate) fn in_folder() -> Option<String> {
     let name = match Found::at(Path::new("."), &ComposeArgs::default()).ok()? {
         Found::Compose(project) => project.convert(&Deployed::default()).ok()?.name,
         Found::Text(path, text) => AppFile::of_text(path, text, &Variant::default(), true).ok()?.app.name,
@@ -39,11 +41,31 @@ pub(crate) fn app_or_own(given: Option<String>) -> Result<String, Failure> {
 
 /// The service for a name, which in the folder of an app may be the key of a part.
 pub(crate) async fn service(client: &Client, name: String) -> Result<String, Failure> {
-    let Some(own) = in_folder() else { return Ok(name) };
+    Ok(part(client, &name).await?.unwrap_or(name))
+}
+
+/// The service of the folder's app that has this key, unless a service or an app has that name.
+pub(crate) async fn part(client: &Client, key: &str) -> Result<Option<String>, Failure> {
+    let Some(own) = in_folder() else { return Ok(None) };
     let mut parts = find_app(client, &own).await?.into_iter().flat_map(|app| app.parts);
-    let Some(part) = parts.find(|part| part.name == name) else { return Ok(name) };
-    let is_free = find_service(client, &name).await?.is_none() && find_app(client, &name).await?.is_none();
-    Ok(if is_free { part.service } else { name })
+    let Some(part) = parts.find(|part| part.name == key) else { return Ok(None) };
+    let is_free = find_service(client, key).await?.is_none() && find_app(client, key).await?.is_none();
+    Ok(is_free.then_some(part.service))
+}
+
+/// Replaces a key in `SERVICE|INSTANCE[/VOLUME]`, unless a deleted service of that name has left data.
+pub(crate) async fn in_volume(client: &Client, name: &mut String) -> Result<(), Failure> {
+    let owner = name.split('/').next().unwrap_or_default().to_owned();
+    for key in [owner.clone()].into_iter().chain(parse_instance(&owner).map(|it| it.service.to_string())) {
+        let Some(service) = part(client, &key).await? else { continue };
+        let volumes = found(client.volumes_with_deleted().await)?.into_iter().flatten().map(|it| it.service);
+        let snapshots = found(client.snapshots(None).await)?.into_iter().flatten().map(|it| it.service);
+        if !volumes.chain(snapshots).any(|other| other == key) {
+            name.replace_range(..key.len(), &service);
+        }
+        break;
+    }
+    Ok(())
 }
 
 pub(crate) async fn resolve(client: &Client, name: String) -> Result<Named, Failure> {
@@ -54,6 +76,28 @@ pub(crate) async fn resolve(client: &Client, name: String) -> Result<Named, Fail
         Some(app) => Ok(Named::App(Box::new(app))),
         None => service(client, name).await.map(Named::Service),
     }
+}
+
+/// The service for a name. An app stands for its part `web`, or for its only service.
+pub(crate) async fn main_service(client: &Client, name: String) -> Result<String, Failure> {
+    let app = match resolve(client, name).await? {
+        Named::Service(service) => return Ok(service),
+        Named::App(app) => app,
+    };
+    let parts: Vec<_> = app.parts.iter().filter(|part| part.mode == Some(ServiceMode::Service)).collect();
+    let main = parts.iter().find(|part| part.name == "web" || parts.len() == 1);
+    main.map(|part| part.service.clone()).ok_or_else(|| {
+        let parts: Vec<_> = app.parts.iter().map(|part| format!("`{}`", part.service)).collect();
+        Failure::failed(format!("the app `{}` has no part `web`", app.app))
+            .hint(format!("name one of {}", parts.join(", ")))
+    })
+}
+
+/// Whether the command line ends with `--` and these words, so that `first` may be a program instead of a name.
+pub(crate) fn follows_dashes(first: &str, rest: &[String]) -> bool {
+    let words: Vec<_> = std::env::args_os().collect();
+    let after = words.iter().position(|word| word == "--").map(|at| &words[at + 1..]);
+    after.is_some_and(|after| after.len() == rest.len() + 1 && after[0] == first)
 }
 
 /// A token looks in a list, because the audit log would record a name outside its scope as a refusal.

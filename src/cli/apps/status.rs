@@ -8,6 +8,7 @@ use narun_client::Client;
 use narun_client::wire::apps::App;
 use narun_client::wire::{Problem, Service};
 use narun_core::logs::parse_instance;
+use narun_core::reason::InstanceSubject;
 
 use super::{report, text};
 use crate::console::escape::fields;
@@ -35,7 +36,8 @@ pub(crate) async fn show(client: &Client, app: &App, output: &mut Output) -> Res
 
 /// Whether a problem is about the app, about something of its own, or about a node or the ledger on which it depends.
 fn concerns(problem: &Problem, app: &App, services: &[Service], hosts: &BTreeSet<String>) -> bool {
-    let name = problem.subject.split('/').next().unwrap_or_default();
+    let subject = InstanceSubject::parse(&problem.subject).map_or(&*problem.subject, |it| it.instance);
+    let name = subject.split('/').next().unwrap_or_default();
     let is_part = |name: &str| app.parts.iter().any(|part| part.service == name);
     match problem.kind.as_str() {
         "ledger" => true,

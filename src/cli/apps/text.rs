@@ -68,10 +68,20 @@ pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
         let cause = one.like.map_or_else(|| one.cause.clone(), |like| format!("{} to {like}", one.cause));
         let commit = one.commit.as_deref().map(short_commit);
         let (number, at, outcome) = (one.revision.to_string(), words::seconds(&one.at), one.outcome.to_string());
-        [number, one.tag.clone(), or_dash(&commit), cause, or_dash(&one.by), at, outcome]
+        [
+            number,
+            one.tag.clone(),
+            or_dash(&commit),
+            cause,
+            or_dash(&one.by),
+            at,
+            outcome,
+            or_dash(&one.message.as_deref().map(one_line)),
+        ]
     };
     out += "\n";
-    out += &table(["REVISION", "TAG", "COMMIT", "CAUSE", "BY", "AT", "OUTCOME"], history.iter().map(revision));
+    out +=
+        &table(["REVISION", "TAG", "COMMIT", "CAUSE", "BY", "AT", "OUTCOME", "MESSAGE"], history.iter().map(revision));
     let newest_failure = history.iter().find_map(|one| Some((one.revision, one.failure.as_ref()?)));
     out.extend(newest_failure.map(|(number, it)| format!("\nRevision {number} failed: {}\n", one_line(&it.reason))));
     out.extend(app.warnings.iter().map(|warning| format!("\nWarning: {}\n", one_line(warning))));

@@ -3,6 +3,7 @@
 //! As for `narun deploy`, validation comes first: the CLI checks the file and the programs, and the node checks the
 //! whole app in a dry run. The CLI then uploads and builds, and changes the cluster with one request.
 
+use crate::deploy::folder::{commit_of, message_of};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
@@ -180,9 +181,9 @@ impl Up {
             let prepared = prepare(&client, (&file, &exclusions), part, &mut programs, &mut pulls).await;
             parts.push(prepared.map_err(|failure| within(part, failure))?);
         }
-        let mut request = self.request(&file, &programs, &mut parts);
+        let (mut request, message) = self.request(&file, &programs, &mut parts);
         let checkout = Some(secrets::checkout(&file));
-        let options = UpOptions { empty_volumes: self.empty_volumes, request: None, checkout };
+        let options = UpOptions { empty_volumes: self.empty_volumes, request: None, checkout, message };
         let checked = client.clone().unfollowing().up_with(&request, &options).await?;
         print_notes(&checked);
         if self.diff {
@@ -260,12 +261,16 @@ impl Up {
         (spec, inputs)
     }
 
-    /// The request for a dry run. Gives the parts their tag.
-    fn request(&self, file: &AppFile, programs: &Programs, parts: &mut [Prepared]) -> wire::Up {
+    /// The request for a dry run, and the message of its commit. Gives the parts their tag.
+    fn request(&self, file: &AppFile, programs: &Programs, parts: &mut [Prepared]) -> (wire::Up, Option<String>) {
         // The app's own folder, or else the first that a part runs.
         let own = programs.get(&vec![file.resolve(".")]).into_iter();
         let folder = own.chain(parts.iter().map(|part| &programs[&part.source])).find_map(|it| it.folder.as_ref());
         let tag = self.tag.clone().or_else(|| Some(folder?.default_tag())).unwrap_or_else(|| UNTAGGED.to_owned());
+        // An image that is built here comes from the commit too.
+        let own = file.app.parts.iter().any(|part| part.image_build.is_some()).then(|| file.resolve("."));
+        let commit = folder.map_or_else(|| commit_of(own.as_ref()?), |folder| folder.commit().map(str::to_owned));
+        let message = commit.as_ref().and_then(|_| message_of(folder.map(|it| it.path()).or(own.as_deref())?));
         let new_part = |(part, prepared): (&Part, &mut Prepared)| {
             prepared.spec.tag.clone_from(&tag);
             NewPart {
@@ -284,15 +289,16 @@ impl Up {
                 }),
             }
         };
-        wire::Up {
+        let request = wire::Up {
             app: file.app.name.to_string(),
             parts: file.app.parts.iter().zip(parts).map(new_part).collect(),
-            commit: folder.and_then(|folder| folder.commit()).map(str::to_owned),
+            commit,
             tag,
             secrets: secrets::values(file, |_| true),
             remove: Vec::new(),
             dry_run: true,
-        }
+        };
+        (request, message)
     }
 }
 

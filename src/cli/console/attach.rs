@@ -1,10 +1,10 @@
 //! Attaches to a program on any node: prints its output and forwards local input to it. Shell.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write};
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use narun_client::sessions::{Come, FromProgram, Line, ToProgram};
 use narun_client::wire::jobs::Job;
@@ -36,6 +36,8 @@ pub(crate) struct AttachOptions {
     pub(crate) has_terminal: bool,
     /// Forward this command's input to the program.
     pub(crate) takes_input: bool,
+    /// The input is a pipe that exists only once the program has started.
+    pub(crate) awaits_start: bool,
     /// The program keeps running without this command, so the user may detach.
     pub(crate) may_leave: bool,
     /// Print the program's standard output to standard error, for example to keep JSON output clean.
@@ -109,7 +111,7 @@ pub(crate) enum End {
 /// State shared between the output loop and the input loop.
 struct Between {
     printer: RefCell<Printer>,
-    has_started: Cell<bool>,
+    has_started: watch::Sender<bool>,
     tell: mpsc::Sender<Told>,
 }
 
@@ -120,7 +122,7 @@ pub(crate) async fn stay_attached(line: Line, attach_options: AttachOptions) -> 
     let is_raw = raw.is_some();
     let (tell, told) = mpsc::channel(TOLD_MAX);
     let printer = Printer::new(attach_options.is_log, attach_options.has_terminal).into();
-    let between = Between { printer, has_started: Cell::new(false), tell };
+    let between = Between { printer, has_started: watch::Sender::new(false), tell };
     let ended = tokio::select! {
         shown = show(from, attach_options, is_raw, &between) => shown,
         left = type_in(&mut to, attach_options, told, &between) => left,
@@ -174,7 +176,7 @@ async fn show(
         match come {
             Come::Output(3, text) => say(String::from_utf8_lossy(&text).trim_end().to_owned()),
             Come::Output(stream, bytes) => {
-                between.has_started.set(true);
+                between.has_started.send_replace(true);
                 let reader = &mut has_reader[usize::from(stream == 2)];
                 if !*reader {
                     continue;
@@ -229,7 +231,7 @@ async fn show(
                 JobEvent::Refused { message, hint } => {
                     return Err(Failure::Said { code: 1, message, hint });
                 }
-                JobEvent::Start { .. } => between.has_started.set(true),
+                JobEvent::Start { .. } => drop(between.has_started.send_replace(true)),
                 JobEvent::Resize { .. } | JobEvent::Output { .. } | JobEvent::Screen { .. } => {}
             },
         }
@@ -263,6 +265,9 @@ async fn type_in(
         // The program may have been started with a different size.
         resize(to, own_terminal::size()).await;
     }
+    if attach_options.awaits_start {
+        drop(between.has_started.subscribe().wait_for(|has_started| *has_started).await);
+    }
     let mut keys = attach_options.takes_input.then(own_terminal::input);
     let mut leaving = Leaving::default();
     loop {
@@ -284,7 +289,7 @@ async fn type_in(
                     if attach_options.may_leave && leaving.is_asked(&typed, std::time::Instant::now()) {
                         return Ok(End::Left);
                     }
-                    if attach_options.has_terminal && attach_options.awaits_end && !between.has_started.get() && typed.contains(&CTRL_C) {
+                    if attach_options.has_terminal && attach_options.awaits_end && !*between.has_started.borrow() && typed.contains(&CTRL_C) {
                         return Ok(End::Interrupted);
                     }
                     // The output stream reports the program's exit.

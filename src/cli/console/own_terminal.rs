@@ -21,6 +21,11 @@ pub(crate) fn is_there() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 
+/// Whether standard input is a terminal that this command can read without being stopped.
+pub(crate) fn is_ours() -> bool {
+    nix::unistd::tcgetpgrp(std::io::stdin()).is_ok_and(|group| group == nix::unistd::getpgrp())
+}
+
 /// The size of the terminal, if it is known.
 pub(crate) fn size() -> Option<Size> {
     // Any of the three streams may be a pipe.

@@ -126,7 +126,15 @@ pub(crate) struct History {
 }
 
 impl Cron {
-    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        if let Self::Next(Next { cron, .. })
+        | Self::Run(RunSchedule { cron, .. })
+        | Self::Pause(Pause { cron })
+        | Self::Resume(Resume { cron })
+        | Self::History(History { cron, .. }) = &mut self
+        {
+            *cron = crate::apps::names::service(&connection.client()?, std::mem::take(cron)).await?;
+        }
         match self {
             Self::List(List {}) => {
                 let crons = connection.client()?.crons().await?;

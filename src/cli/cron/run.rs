@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct RunSchedule {
     /// Name of the schedule
     #[arg(value_name = "NAME")]
-    cron: String,
+    pub(super) cron: String,
     /// Node to run on; required with `cronScope: node`, not allowed otherwise
     #[arg(long, value_name = "NAME")]
     node: Option<String>,

@@ -84,6 +84,10 @@ impl Folder {
         image_ref(&self.image)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(crate) fn commit(&self) -> Option<&str> {
         self.image.release.as_ref()?.commit.as_deref()
     }
@@ -122,15 +126,23 @@ impl Folder {
 }
 
 /// The commit that is checked out in a folder, if git is installed and the folder is in a repository.
-fn commit_of(folder: &Path) -> Option<String> {
-    let git = |args: &[&str]| {
-        let mut git = selection::git(folder);
-        git.args(args);
-        let output = git.stdin(Stdio::null()).output().ok().filter(|output| output.status.success())?;
-        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
+pub(crate) fn commit_of(folder: &Path) -> Option<String> {
+    let git = |args: &[&str]| git_output(folder, args);
     let commit =
         git(&["rev-parse", "--verify", "HEAD"]).filter(|it| it.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
     let is_dirty = git(&["status", "--porcelain", "--", "."]).is_none_or(|changes| !changes.is_empty());
     Some(if is_dirty { commit + DIRTY } else { commit })
+}
+
+/// The start of the first line of that commit's message.
+pub(crate) fn message_of(folder: &Path) -> Option<String> {
+    /// More than nodes store, and short enough for a URL.
+    const LEN_MAX: usize = 250;
+    let subject = git_output(folder, &["log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%s"])?;
+    Some(subject.chars().take(LEN_MAX).collect()).filter(|subject: &String| !subject.is_empty())
+}
+
+fn git_output(folder: &Path, args: &[&str]) -> Option<String> {
+    let output = selection::git(folder).args(args).stdin(Stdio::null()).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

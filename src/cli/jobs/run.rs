@@ -77,55 +77,70 @@ impl RunJob {
     pub(crate) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let has_terminal = self.options.tty && own_terminal::is_there();
         let job_id = self.options.submit(client).await.map_err(own_failure)?.job_id;
-        let attach_options = AttachOptions {
-            has_terminal,
-            takes_input: has_terminal,
-            may_leave: has_terminal,
-            all_to_stderr: output.json,
-            begins_old: false,
-            awaits_end: true,
-            requires_output: false,
-            is_log: false,
-        };
-        let wanted = JobEvents { follow: true, ..JobEvents::default() };
-        let line = client.attach(&job_id, &wanted).await.map_err(|error| left(&job_id, &error.to_string()))?;
-        let stay_attached = attach::stay_attached(line, attach_options);
-        tokio::pin!(stay_attached);
-        let mut is_cancelled = false;
-        let end = loop {
-            tokio::select! {
-                end = &mut stay_attached => break end,
-                pressed = tokio::signal::ctrl_c() => {
-                    if pressed.is_err() || is_cancelled {
-                        return Err(left(&job_id, ""));
-                    }
-                    is_cancelled = true;
-                    note(format!("narun: cancelling job {}; press Ctrl-C again to detach", words::short(&job_id)));
-                    client.cancel_job(&job_id).await?;
+        follow(client, job_id, if has_terminal { Input::Terminal } else { Input::None }, output).await
+    }
+}
+
+/// What a job gets of this command's input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Input {
+    None,
+    Terminal,
+    Pipe,
+}
+
+/// Stays attached to a job that this command has submitted, and returns its result.
+pub(crate) async fn follow(client: &Client, job_id: String, input: Input, output: &mut Output) -> Result<(), Failure> {
+    let has_terminal = input == Input::Terminal;
+    let attach_options = AttachOptions {
+        has_terminal,
+        takes_input: input != Input::None,
+        awaits_start: input == Input::Pipe,
+        may_leave: has_terminal,
+        all_to_stderr: output.json,
+        begins_old: false,
+        awaits_end: true,
+        requires_output: false,
+        is_log: false,
+    };
+    let wanted = JobEvents { follow: true, ..JobEvents::default() };
+    let line = client.attach(&job_id, &wanted).await.map_err(|error| left(&job_id, &error.to_string()))?;
+    let stay_attached = attach::stay_attached(line, attach_options);
+    tokio::pin!(stay_attached);
+    let mut is_cancelled = false;
+    let end = loop {
+        tokio::select! {
+            end = &mut stay_attached => break end,
+            pressed = tokio::signal::ctrl_c() => {
+                if pressed.is_err() || is_cancelled {
+                    return Err(left(&job_id, ""));
                 }
-            }
-        };
-        match end {
-            Ok(End::Job(job)) => {
-                if output.json {
-                    output.value(&job)?;
-                    output.flush()?;
-                }
-                result(&job)
-            }
-            Ok(End::Interrupted) => {
+                is_cancelled = true;
+                note(format!("narun: cancelling job {}; press Ctrl-C again to detach", words::short(&job_id)));
                 client.cancel_job(&job_id).await?;
-                result(&client.job(&job_id).await?)
             }
-            // The job's record has already been removed.
-            Ok(End::Command(code, signal)) => of_program(code, signal),
-            Ok(End::Left) => {
-                has_left(&job_id);
-                Ok(())
-            }
-            Err(Failure::Said { code: 1, message, .. }) => Err(left(&job_id, &message)),
-            Err(other) => Err(other),
         }
+    };
+    match end {
+        Ok(End::Job(job)) => {
+            if output.json {
+                output.value(&job)?;
+                output.flush()?;
+            }
+            result(&job)
+        }
+        Ok(End::Interrupted) => {
+            client.cancel_job(&job_id).await?;
+            result(&client.job(&job_id).await?)
+        }
+        // The job's record has already been removed.
+        Ok(End::Command(code, signal)) => of_program(code, signal),
+        Ok(End::Left) => {
+            has_left(&job_id);
+            Ok(())
+        }
+        Err(Failure::Said { code: 1, message, .. }) => Err(left(&job_id, &message)),
+        Err(other) => Err(other),
     }
 }
 
@@ -171,7 +186,7 @@ impl Logs {
 }
 
 /// Keeps narun's own failures distinct from the program's exit codes.
-fn own_failure(failure: Failure) -> Failure {
+pub(crate) fn own_failure(failure: Failure) -> Failure {
     match failure {
         Failure::Said { code: 1, message, hint } => Failure::Said { code: EXIT_NARUN_FAILED, message, hint },
         other => other,

@@ -1,26 +1,28 @@
 //! `narun exec`. Wiring.
 
+use std::collections::BTreeMap;
+
 use clap::{ArgAction, Args};
 
 use narun_client::Client;
 use narun_client::wire::sessions::NewExec;
-use narun_client::wire::states::{InstanceState, NodeStatus, ServiceMode};
+use narun_client::wire::states::{InstanceState, NodeStatus};
 use narun_core::logs::parse_instance;
 
-use crate::apps::names::{self, Named};
+use crate::apps::names;
 use crate::connection::Connection;
 use crate::console::attach::{self, AttachOptions, End};
 use crate::console::failure::Failure;
+use crate::console::output::note;
 use crate::console::own_terminal;
-
-/// The exit code for a failure of narun, as opposed to a failure of the program.
-const EXIT_NARUN_FAILED: u8 = 125;
+use crate::jobs::run::own_failure;
 
 /// Run a command in the environment of an instance or a job
 ///
 /// The command runs on the instance's node, with the instance's working directory, environment, user, limits and
 /// sandbox. If you are on a terminal, the command gets one too, so shells and editors work; otherwise input and output
-/// are piped. The command stops when you disconnect. Use a job (`narun job run --tty`) for work that must keep running.
+/// are piped. The command stops when you disconnect or the instance is replaced.
+/// Use `narun run` for work that must keep running.
 ///
 /// Exits with the command's exit code, with 128 plus the signal number if a signal killed it, or with 125 if it could
 /// not be run.
@@ -33,11 +35,11 @@ Examples:
   narun exec 3fa9c1 -- ps aux                      in a running job")]
 pub(crate) struct Exec {
     /// Instance, such as `web-0`, or a job ID or prefix. For a service, one of its ready instances is chosen; for an
-    /// app, one of its part `web`
+    /// app, one of its part `web`. In the folder of an app, `--` can take its place
     #[arg(value_name = "INSTANCE")]
     instance: String,
     /// Command and its arguments
-    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
     /// Node of the instance, if several nodes have an instance with that name
     #[arg(long, value_name = "NAME")]
@@ -61,25 +63,25 @@ pub(crate) struct Exec {
 
 impl Exec {
     pub(crate) async fn run(self, connection: &Connection) -> Result<(), Failure> {
-        let mut new = NewExec { instance: self.instance, node: self.node, command: self.command, ..NewExec::default() };
-        for text in &self.env {
-            let (name, value) = text
-                .split_once('=')
-                .filter(|(name, _)| !name.is_empty())
-                .ok_or_else(|| Failure::usage(format!("`--env`: `{text}` must be NAME=VALUE")))?;
-            new.env.insert(name.to_owned(), value.to_owned());
+        let is_unnamed = names::follows_dashes(&self.instance, &self.command);
+        let app = is_unnamed.then(names::in_folder).flatten();
+        if self.command.is_empty() && app.is_none() {
+            return Err(Failure::usage("no command was given").hint("use `narun exec INSTANCE -- COMMAND`"));
         }
+        let mut env = variables(&self.env)?;
         let has_terminal = self.tty || (!self.no_tty && own_terminal::is_there());
-        if has_terminal {
-            new.terminal = Some(own_terminal::size().unwrap_or_default().to_string());
-            if let Ok(kind) = std::env::var("TERM") {
-                new.env.entry("TERM".to_owned()).or_insert(kind);
-            }
-        }
+        let terminal = has_terminal.then(|| terminal_size(&mut env));
+        let mut new =
+            NewExec { instance: self.instance, node: self.node, command: self.command, env, terminal, screen: false };
         let attach_options =
             AttachOptions { has_terminal, takes_input: true, awaits_end: true, ..AttachOptions::default() };
         let done = async {
             let client = connection.client()?;
+            if let Some(app) = app
+                && (new.command.is_empty() || !is_instance_or_job(&client, &new.instance).await?)
+            {
+                new.command.insert(0, std::mem::replace(&mut new.instance, app));
+            }
             choose_instance(&client, &mut new).await?;
             let line = client.exec_as(new, self.user).await?;
             attach::stay_attached(line, attach_options).await
@@ -87,13 +89,40 @@ impl Exec {
         match done.await {
             Ok(End::Command(Some(0), None)) | Ok(End::Left | End::Job(_)) => Ok(()),
             Ok(End::Interrupted) => Err(Failure::Ended(attach::exit_code(None, Some(libc::SIGINT)))),
-            Ok(End::Command(code, signal)) => Err(Failure::Ended(attach::exit_code(code, signal))),
-            // Keep narun's own failures distinct from the command's exit codes.
-            Err(Failure::Said { code: 1, message, hint }) => {
-                Err(Failure::Said { code: EXIT_NARUN_FAILED, message, hint })
+            Ok(End::Command(code, signal)) => {
+                let code = attach::exit_code(code, signal);
+                if [libc::SIGTERM, libc::SIGKILL].iter().any(|signal| attach::exit_code(None, Some(*signal)) == code) {
+                    note("note: a command is stopped with its instance, as in a deploy; one of `narun run` is not");
+                }
+                Err(Failure::Ended(code))
             }
-            Err(other) => Err(other),
+            Err(failure) => Err(own_failure(failure)),
         }
+    }
+}
+
+/// Reads the values of `--env`.
+pub(crate) fn variables(given: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let read = |text: &String| {
+        let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+        let (name, value) = pair.ok_or_else(|| Failure::usage(format!("`--env`: `{text}` must be NAME=VALUE")))?;
+        Ok((name.to_owned(), value.to_owned()))
+    };
+    given.iter().map(read).collect()
+}
+
+/// The size for a program's terminal. Adds the kind of the local terminal to its variables.
+pub(crate) fn terminal_size(env: &mut BTreeMap<String, String>) -> String {
+    if let Ok(kind) = std::env::var("TERM") {
+        env.entry("TERM".to_owned()).or_insert(kind);
+    }
+    own_terminal::size().unwrap_or_default().to_string()
+}
+
+async fn is_instance_or_job(client: &Client, name: &str) -> Result<bool, Failure> {
+    match parse_instance(name) {
+        Some(instance) if names::find_service(client, instance.service.as_str()).await?.is_some() => Ok(true),
+        _ => Ok(client.job(name).await.is_ok()),
     }
 }
 
@@ -107,18 +136,7 @@ async fn choose_instance(client: &Client, new: &mut NewExec) -> Result<(), Failu
             return Ok(());
         }
     }
-    let service = match names::resolve(client, name.clone()).await? {
-        Named::Service(service) => service,
-        Named::App(app) => {
-            let parts: Vec<_> = app.parts.iter().filter(|part| part.mode == Some(ServiceMode::Service)).collect();
-            let main = parts.iter().find(|part| part.name == "web" || parts.len() == 1);
-            main.map(|part| part.service.clone()).ok_or_else(|| {
-                let parts: Vec<_> = parts.iter().map(|part| format!("`{}`", part.service)).collect();
-                Failure::failed(format!("the app `{name}` has no part `web`"))
-                    .hint(format!("name one of {}", parts.join(", ")))
-            })?
-        }
-    };
+    let service = names::main_service(client, name.clone()).await?;
     // A key such as `db` can also be the prefix of a job's ID.
     let is_hex = name.chars().all(|it| it.is_ascii_hexdigit());
     if service != name && is_hex && client.job(&name).await.is_ok() {

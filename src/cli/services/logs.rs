@@ -93,8 +93,12 @@ impl Logs {
             (false, false) => Form::Plain,
         };
         let client = connection.client()?;
-        if let Some(name) = query.app.take() {
-            query.app = Some(names::service(&client, name).await?);
+        if let Some(name) = &mut query.app
+            && let Some(service) = names::part(&client, name).await?
+            // The name may be outside a token's scope, and the audit log would record the refusal.
+            && (client.has_token() || !has_output(&client, name).await?)
+        {
+            *name = service;
         }
         let mut events = client.logs(&query).await?;
         let (mut open, mut has_lines) = (OpenLines::default(), false);
@@ -188,14 +192,19 @@ async fn check_service(client: &Client, query: &wire::Logs) -> Result<(), Failur
         return Ok(());
     }
     // The filters may have excluded all output of a deleted service.
-    let unfiltered = wire::Logs { app: Some(service.to_string()), tail: Some(1), ..wire::Logs::default() };
+    let is_fine = has_output(client, service.as_str()).await? || crate::deploy::follows_0_12(client).await;
+    if is_fine { Ok(()) } else { Err(unknown.into()) }
+}
+
+async fn has_output(client: &Client, service: &str) -> Result<bool, Failure> {
+    let unfiltered = wire::Logs { app: Some(service.to_owned()), tail: Some(1), ..wire::Logs::default() };
     let mut events = client.logs(&unfiltered).await?;
     while let Some(event) = events.next().await {
         if let LogEvent::Line(_) = event? {
-            return Ok(());
+            return Ok(true);
         }
     }
-    if crate::deploy::follows_0_12(client).await { Ok(()) } else { Err(unknown.into()) }
+    Ok(false)
 }
 
 /// Partially printed lines, by instance, node, run and stream.

@@ -36,6 +36,8 @@ enum Names {
     Services,
     /// Services that are schedules.
     Crons,
+    /// Apps, services, and in the folder of an app the keys of its parts.
+    Targets,
     Nodes,
     Instances,
     Tickets,
@@ -86,6 +88,12 @@ async fn ask(connection: &Connection, names: Names) -> Result<Vec<String>, Failu
         Names::Contexts => unreachable!("they are not in a cluster"),
         Names::Apps => client.apps().await?.into_iter().map(|app| app.app).collect(),
         Names::Services => client.services().await?.into_iter().map(|service| service.service).collect(),
+        Names::Targets => {
+            let (apps, own) = (client.apps().await?, crate::apps::names::in_folder());
+            let parts = apps.iter().filter(|app| Some(&app.app) == own.as_ref()).flat_map(|app| &app.parts);
+            let names = parts.map(|part| part.name.clone()).chain(apps.iter().map(|app| app.app.clone()));
+            names.chain(client.services().await?.into_iter().map(|service| service.service)).collect()
+        }
         Names::Crons => {
             let crons =
                 client.services().await?.into_iter().filter(|service| service.revision.mode == ServiceMode::Cron);
@@ -170,6 +178,7 @@ pub(crate) fn takes_value(arg: &Arg) -> bool {
 fn values(command: &Command, arg: &Arg) -> Candidates {
     let words: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     let names = match (command.get_name(), arg.get_id().as_str()) {
+        ("logs" | "events" | "status" | "restart", "app" | "name" | "service") | (_, "part") => Some(Names::Targets),
         (_, "service" | "app") => Some(Names::Services),
         (_, "context" | "context_name") => Some(Names::Contexts),
         (_, "app_name") => Some(Names::Apps),

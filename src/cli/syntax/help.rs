@@ -10,11 +10,11 @@ use crate::Cli;
 /// Every visible command. The first two groups fit on one screen.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Get started", &["setup", "init", "up", "dev", "status", "logs", "ui", "context"]),
-    ("Apps and services", &["app", "down", "deploy", "service", "exec", "secret", "route", "certificate"]),
+    ("Apps and services", &["app", "down", "run", "exec", "forward", "secret", "deploy", "service"]),
     ("Schedules, jobs and workflows", &["cron", "job", "queue", "workflow", "state"]),
     ("Data and images", &["volume", "files", "image", "list-images", "registry"]),
     ("Backups", &["backup", "restore", "backup-target", "export", "import"]),
-    ("Monitoring and access", &["why", "events", "notify", "audit", "token"]),
+    ("Monitoring and access", &["why", "route", "certificate", "events", "notify", "audit", "token"]),
     ("Nodes", &["node", "settings", "upgrade", "rebalance", "start", "join", "ticket", "stop", "leave", "ledger"]),
     ("Tools", &["spec", "convert", "compat", "completion", "man"]),
 ];

@@ -14,7 +14,7 @@ use crate::local::node::CLIENT_ONLY;
 const FILE_OPTIONS: [&str; 3] = ["-f", "--file", "--filename"];
 
 /// Commands of other tools and their narun equivalents.
-const OTHER_WORDS: [(&[&str], &str); 19] = [
+const OTHER_WORDS: [(&[&str], &str); 21] = [
     (&["ps", "ls", "list", "get", "services", "top", "stats"], "service list"),
     (&["rm", "delete", "purge"], "service delete NAME"),
     (&["describe", "inspect", "show", "info"], "service info NAME"),
@@ -23,7 +23,9 @@ const OTHER_WORDS: [(&[&str], &str); 19] = [
     (&["scale"], "service scale NAME N"),
     (&["enable"], "service start NAME"),
     (&["disable"], "service stop NAME"),
-    (&["run", "apply", "create"], "deploy"),
+    (&["apply", "create"], "deploy"),
+    (&["port-forward", "proxy", "tunnel"], "forward PART PORT"),
+    (&["console"], "run PART -- COMMAND"),
     (&["login", "use", "contexts"], "context"),
     (&["install", "bootstrap"], "setup USER@HOST"),
     (&["launch", "new"], "init"),

@@ -41,7 +41,7 @@ const REPEAT_EVERY: Duration = Duration::from_secs(15);
 #[command(after_long_help = "Examples:\n  narun volume move db-0\n  narun volume move db-0 --node n2")]
 pub(crate) struct Move {
     /// An instance, or a service that has only one
-    instance: String,
+    pub(crate) instance: String,
     /// The destination [default: a node that can run the instance]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,

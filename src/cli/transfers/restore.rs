@@ -47,7 +47,7 @@ Examples:
 pub(crate) struct Restore {
     /// The instance to restore, or one of its volumes
     #[arg(value_name = "INSTANCE[/VOLUME]")]
-    instance: String,
+    pub(crate) instance: String,
     /// The snapshot [default: the instance's newest, or the last one of volumes that were just lost with their node]
     #[arg(long, value_name = "ID")]
     snapshot: Option<String>,

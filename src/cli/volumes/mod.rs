@@ -113,8 +113,16 @@ pub(crate) struct Undelete {
 }
 
 impl Volume {
-    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
+        // A deletion needs the whole name, so that its meaning does not depend on the current folder.
+        if let Self::List(List { service: Some(name), .. })
+        | Self::Snapshot(crate::snapshots::Take { instance: name, .. })
+        | Self::Restore(Restore { instance: name, .. })
+        | Self::Move(Move { instance: name, .. }) = &mut self
+        {
+            crate::apps::names::in_volume(&client, name).await?;
+        }
         match self {
             Self::List(List { service, deleted }) => {
                 let mut volumes = if deleted { client.volumes_with_deleted().await? } else { client.volumes().await? };

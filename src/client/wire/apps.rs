@@ -35,6 +35,9 @@ pub struct AppRevision {
     pub tag: String,
     /// The git commit of the app's folder.
     pub commit: Option<String>,
+    /// The first line of the commit's message.
+    #[serde(default)]
+    pub message: Option<String>,
     /// The user or token holder who created the revision. Null for an automatic rollback.
     pub by: Option<String>,
     /// The node that accepted the revision.
@@ -52,9 +55,24 @@ pub struct AppRevision {
     pub failure: Option<AppFailure>,
     /// The services that the revision added or changed, each with the number of the revision that it wrote.
     pub changed: BTreeMap<String, u32>,
+    /// All its services, each with the number of the revision that the app last wrote.
+    #[serde(default)]
+    pub services: BTreeMap<String, u32>,
     /// For an automatic rollback, what it has not undone.
     #[serde(default)]
     pub notes: Vec<String>,
+}
+
+/// A variable of some parts of an app. `GET /v1/apps/{name}/variables`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct AppVariable {
+    pub name: String,
+    /// Null if a secret holds the value.
+    pub value: Option<String>,
+    pub secret: Option<String>,
+    /// The keys of the parts that have the variable with this value.
+    pub parts: Vec<String>,
 }
 
 /// The failure of an app's revision.
@@ -132,6 +150,8 @@ pub struct UpOptions {
     pub request: Option<u64>,
     /// Any text of at most 64 bytes that identifies where the values of the secrets come from.
     pub checkout: Option<String>,
+    /// The message of the commit. The first 200 characters of its first line are stored.
+    pub message: Option<String>,
 }
 
 /// The query of `POST /v1/apps/{name}/rollback`.

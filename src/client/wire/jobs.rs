@@ -29,6 +29,25 @@ pub struct NewJob {
     pub retry_of: Option<String>,
 }
 
+/// `POST /v1/services/{name}/jobs`: a job with the program and the settings of the service, but not its volumes.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewServiceJob {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// Environment variables to add to those of the service.
+    pub env: BTreeMap<String, String>,
+    /// The terminal size, such as `80x24`. Omit it to run without a terminal.
+    pub terminal: Option<String>,
+    /// Make standard input a pipe, to which the first client that attaches can write after the event `start`.
+    pub input: bool,
+    /// Default: any node on which the service may run.
+    pub node: Option<String>,
+    /// The time limit; 0 means none.
+    pub timeout_seconds: u64,
+}
+
 /// The response to [`NewJob`].
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -43,6 +62,9 @@ pub struct Job {
     pub job_id: String,
     /// The job's name, which need not be unique.
     pub name: String,
+    /// `build`, `step` (of a workflow), `run` (with the settings of the service of its name) or `job`.
+    #[serde(default)]
+    pub kind: String,
     /// The `description` of the specification; may be empty.
     #[serde(default)]
     pub description: String,

@@ -1198,7 +1198,7 @@ pub struct MadeTicket {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Logs {
-    /// A service.
+    /// A service or, unless one has that name, an app with all its parts.
     pub app: Option<String>,
     /// A node.
     pub node: Option<String>,

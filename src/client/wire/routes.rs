@@ -73,6 +73,22 @@ pub struct ServiceTraffic {
     pub routes: Vec<RouteTraffic>,
     /// The ingress nodes that did not respond.
     pub silent: Vec<Silent>,
+    /// The minutes of the last hour that have had requests, oldest first. A node that restarts forgets its share.
+    #[serde(default)]
+    pub past: Vec<TrafficMinute>,
+}
+
+/// The requests for all routes of a service in one minute.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+pub struct TrafficMinute {
+    /// The start of the minute.
+    pub timestamp: String,
+    pub requests: u64,
+    /// Responses with status 5xx.
+    pub server_errors: u64,
+    /// The mean time until the response's header.
+    pub latency_mean_ms: f64,
 }
 
 /// The requests for a host and path since the proxies started.

@@ -217,3 +217,15 @@ pub struct NewExec {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub screen: bool,
 }
+
+/// The query of `GET /v1/services/{name}/forward`, which carries one TCP connection. Its messages are those of
+/// `GET /v1/exec`: the event `live` follows the handshake with the program, and `end` follows its last byte.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+pub struct ForwardWanted {
+    /// The name or the number of a TCP port. Default: the first in `ports`.
+    pub port: Option<String>,
+    /// Only check the request, and keep the WebSocket open while the token is valid.
+    pub watch: bool,
+}

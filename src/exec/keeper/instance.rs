@@ -24,6 +24,7 @@ use narun_core::time::Wall;
 use narun_sys::cause::Cause;
 use narun_sys::clock;
 
+use super::input::Input;
 use super::redaction::Redaction;
 use super::report::{Report, Reported};
 use super::serve::boot_clock;
@@ -127,6 +128,7 @@ pub(super) struct Instance {
     stderr: Option<File>,
     /// The ends of the program's input and output that are to be passed to the node.
     handed: Vec<OwnedFd>,
+    pub(super) input: Input,
     report: Option<Report>,
     /// Port forwarding to the host, if any.
     forward: Option<Forward>,
@@ -197,7 +199,8 @@ impl Instance {
         if !plan.teams.ids.is_empty() && !network::is_available() {
             missing.push(format!("{}: the node does not run as root", network::UNFILTERED));
         }
-        let Ends { stdin, stdout, stderr } = ends;
+        let Ends { mut stdin, stdout, stderr } = ends;
+        let input = Input::new(stdin.take_if(|_| !plan.is_handed()));
         let (stdout, stderr, handed) = match plan.is_handed() {
             true => (None, None, stdin.into_iter().chain([stdout]).chain(stderr).map(OwnedFd::from).collect()),
             false => (Some(stdout), stderr, Vec::new()),
@@ -213,6 +216,7 @@ impl Instance {
             stdout,
             stderr,
             handed,
+            input,
             report: Some(report),
             forward: None,
             network,

@@ -108,7 +108,7 @@ pub(super) enum Request {
         #[n(0)]
         services: Vec<ServiceName>,
     },
-    /// Requests the master side of an instance's terminal; answered by [`Event::Terminal`].
+    /// Requests the master side of an instance's terminal, or its input pipe; answered by [`Event::Terminal`].
     #[n(10)]
     Terminal {
         #[n(0)]
@@ -186,6 +186,14 @@ pub(super) enum Request {
     Discard {
         #[n(0)]
         instance: InstanceId,
+    },
+    /// Closes the input pipe of an instance, if it is open. If the input is not whole, kills the run instead.
+    #[n(20)]
+    EndInput {
+        #[n(0)]
+        instance: InstanceId,
+        #[n(1)]
+        is_whole: bool,
     },
 }
 

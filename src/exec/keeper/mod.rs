@@ -26,6 +26,7 @@ mod told;
 
 mod escape;
 mod foreign;
+mod input;
 mod instance;
 mod node;
 mod serve;

@@ -416,6 +416,10 @@ impl Keeper {
             self.freezes.clear();
             self.discard_all();
             if node.is_greeted() {
+                let fed = self.instances.values().filter(|one| one.input.is_in_use());
+                for instance in fed.map(|one| one.plan().instance.clone()).collect::<Vec<_>>() {
+                    self.end_input(&instance, false);
+                }
                 self.alone_since = Some(Instant::now());
                 // Complete any stops that the node has started.
                 let due = |(run, instance): (&RunId, &Instance)| Some((instance.kill_due()?, *run));
@@ -512,9 +516,11 @@ impl Keeper {
             Request::KeepSockets { services } => self.setup.context.sockets.keep(&services),
             Request::Terminal { instance } => {
                 let terminal = self.with_terminal(&instance).and_then(|one| one.terminal()?.try_clone().ok());
+                let terminal = terminal.or_else(|| self.with_input(&instance)?.input.take());
                 self.tell_with(Event::Terminal { instance }, terminal.map(OwnedFd::from).into_iter().collect());
             }
             Request::Resize { instance, size } => self.resize(&instance, size),
+            Request::EndInput { instance, is_whole } => self.end_input(&instance, is_whole),
             Request::ForeignRuns { runs } => {
                 for instance in self.foreign.replace(runs) {
                     self.take_over_log(&instance);

@@ -200,7 +200,7 @@ fn ends(plan: &LaunchPlan) -> Result<(OwnEnds, Ends), SpawnError> {
     }
     let (stdout, own_stdout) = pipe(libc::STDOUT_FILENO)?;
     let (stderr, own_stderr) = pipe(libc::STDERR_FILENO)?;
-    let (own_stdin, stdin) = plan.is_handed().then(input_pipe).transpose()?.unzip();
+    let (own_stdin, stdin) = (plan.is_handed() || plan.takes_input).then(input_pipe).transpose()?.unzip();
     let own = OwnEnds { stdin: own_stdin, stdout: own_stdout, stderr: own_stderr };
     Ok((own, Ends { stdin, stdout, stderr: Some(stderr) }))
 }

@@ -247,6 +247,8 @@ pub enum Response {
     JobPrepared(Box<NewJob>),
     /// How to run the command.
     ToRun(Box<LaunchPlan>),
+    /// Where a port accepts connections.
+    Listener(Listener),
     /// Why no node can run the job, or `None` if some node can.
     Waits(Option<String>),
     /// The shared file is stored.
@@ -464,4 +466,13 @@ impl Pending {
         assert!(self.changes.is_empty(), "effects released before their changes were handed to the disk");
         self.effects
     }
+}
+
+/// A port of a run on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Listener {
+    /// The address at which the node reaches it.
+    pub address: std::net::SocketAddr,
+    /// A process in the run's own network, where the program may listen on the loopback interface only.
+    pub inside: Option<u32>,
 }

@@ -38,6 +38,7 @@ use crate::apps::{AppRollback, Up};
 use crate::blobs::references::Release;
 use crate::certificates::SettingsChange;
 use crate::impact::Operation;
+pub use crate::runs::one_off::NewOneOff;
 use crate::workflows::triggers::causes::Causes;
 
 /// An event for the engine.
@@ -196,8 +197,12 @@ pub enum Request {
     Authorize(Intent),
     /// Validate a job and return what the ledger needs to know about it.
     PrepareJob(Box<Submission>),
+    /// Like `PrepareJob`, for a command with the program and the settings of a service.
+    PrepareOneOff(Box<NewOneOff>),
     /// Return the launch plan for a command that runs alongside an instance on this node.
     Exec(Box<Exec>),
+    /// Return where a port of an instance on this node accepts connections.
+    FindPort(Box<Forward>),
     /// List the references to blobs.
     References,
     /// Release the blobs of revisions.
@@ -460,6 +465,8 @@ impl Request {
             | Self::CleanStore(_)
             | Self::SealFor(_)
             | Self::Exec(_)
+            | Self::FindPort(_)
+            | Self::PrepareOneOff(_)
             | Self::WhyWaits(_)
             | Self::StartWorkflow(_)
             | Self::RetryWorkflow { .. }
@@ -584,6 +591,15 @@ pub struct Exec {
     pub grant: Option<Box<Grant>>,
     /// `USER` or `USER:GROUP`, instead of the instance's.
     pub user: Option<String>,
+}
+
+/// A connection to a port of an instance.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Forward {
+    pub instance: InstanceId,
+    pub port: narun_core::traffic::Port,
+    /// The permissions of the caller's token, if it has one.
+    pub grant: Option<Box<Grant>>,
 }
 
 /// A new revision.

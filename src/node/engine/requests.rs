@@ -29,9 +29,10 @@ use crate::editor::Editor;
 use crate::effect::Response;
 use crate::impact::Operation;
 use crate::input::Request;
-use crate::instances::exec::plan_exec;
+use crate::instances::exec::{find_port, plan_exec};
 use crate::ledger_calls::Call;
 use crate::out::Out;
+use crate::runs::one_off::prepare_one_off;
 use crate::runs::submission::prepare_submission;
 use crate::secrets::staged::stage_secret;
 use crate::secrets::{ask_for_secret, change_secret, delete_secret, put_secret, renew_secret};
@@ -127,6 +128,7 @@ impl Engine {
                 None => return,
             },
             Request::PrepareJob(submission) => prepare_submission(&self.cluster, *submission, out),
+            Request::PrepareOneOff(new) => prepare_one_off(&self.cluster, *new, out),
             Request::PrepareBuilds(submission) => prepare_builds(&self.cluster, *submission, out),
             Request::StartWorkflow(start) => {
                 return self.components.starts.start_workflow(&self.cluster, Client::Request(id), *start, out);
@@ -145,6 +147,7 @@ impl Engine {
             Request::References => Ok(Response::References(self.cluster.references())),
             Request::Release { which, dry_run } => release_revisions(&self.cluster, &which, dry_run, out),
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
+            Request::FindPort(forward) => find_port(&self.cluster, *forward),
             Request::Exec(exec) => plan_exec(&self.cluster, *exec, out),
             Request::WhyWaits(body) => Ok(Response::Waits(self.cluster.why_waits(&body))),
             Request::PutFile(new) => match self.cluster.all_know("shared files", Feature::SharedFiles) {

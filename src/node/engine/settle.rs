@@ -68,6 +68,7 @@ impl Engine {
             self.settle_services(out);
         }
         self.settle_runs(out);
+        self.dirty.traffic |= self.cluster.runs.take_caller_change();
         if self.cluster.runs.update_health(self.cluster.now.mono, self.cluster.caught_up) {
             self.dirty.cluster = true;
             self.settle_cluster(out);

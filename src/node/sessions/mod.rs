@@ -1,10 +1,12 @@
-//! Interactive sessions from any node: a job's live output, its terminal, and commands alongside an instance.
+//! Interactive sessions from any node: a job's output and input, commands alongside an instance, and its ports.
 //!
 //! A session is one stream to the node where the program runs. Its first frame is a [`Question`]; then [`Answer`]s flow
 //! one way and [`Typed`] the other. `serve` responds from a job's log (`exec::logs::events`), or directly from a
 //! command's input and output. Sessions apply backpressure: a command whose output is not read blocks at its next
 //! write, as in a pipe. A job keeps running, since its output goes to disk.
 
+mod forward;
+mod input;
 mod present;
 pub mod serve;
 
@@ -70,6 +72,17 @@ pub enum Question {
         #[n(0)]
         instance: InstanceId,
     },
+    /// Connect to a port of an instance.
+    #[n(3)]
+    Forward {
+        #[n(0)]
+        instance: InstanceId,
+        #[n(1)]
+        port: narun_core::traffic::Port,
+        /// As for `Exec`.
+        #[n(2)]
+        grant: Option<Box<narun_crdt::access::Grant>>,
+    },
 }
 
 /// A frame from the server.
@@ -103,6 +116,9 @@ pub enum Typed {
     /// The client has stopped reading this output stream. The program should notice, as with a closed pipe.
     #[n(3)]
     NoReader(#[n(0)] Stream),
+    /// An earlier session has broken while it carried piped input, so some may be missing.
+    #[n(4)]
+    InputLost,
 }
 
 /// Connects to the session server of any node.

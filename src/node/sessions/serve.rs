@@ -16,7 +16,7 @@ use narun_core::ids::{InstanceId, RunId};
 use narun_core::layout::Layout;
 use narun_core::plan::Ended;
 use narun_core::shell_error::ShellError;
-use narun_engine::input::Exec;
+use narun_engine::input::{Exec, Forward};
 use narun_exec::ends::End;
 use narun_exec::keeper::client::{Beside, KeeperClient};
 use narun_exec::logs::Stream as Output;
@@ -26,8 +26,9 @@ use narun_exec::logs::happened::Happened;
 use narun_exec::terminal;
 use narun_sys::clock::now_ns;
 
+use super::input::JobInput;
 use super::present::Present;
-use super::{Answer, Question, Typed};
+use super::{Answer, Question, Typed, forward};
 use crate::handle::NodeHandle;
 use crate::logs::serve::{StreamError, read_frame};
 use crate::logs::wire::encode;
@@ -46,7 +47,7 @@ const ALIVE_EVERY: Duration = Duration::from_secs(15);
 const LAST_OUTPUT_WITHIN: Duration = Duration::from_secs(1);
 
 /// How much of a command's output is read at once: the default pipe capacity.
-const CHUNK_LEN: usize = 64 * 1024;
+pub(super) const CHUNK_LEN: usize = 64 * 1024;
 
 /// Serves sessions.
 pub struct SessionServer {
@@ -84,6 +85,12 @@ impl SessionServer {
                     let exec = Exec { instance, job, command, env, terminal, grant, user };
                     self.exec(exec, reading, &mut writing).await?
                 }
+                Question::Forward { instance, port, grant } => {
+                    match self.node.find_port(Forward { instance, port, grant }).await {
+                        Ok(listener) => forward::carry(listener, reading, &mut writing).await?,
+                        Err(refusal) => Answer::Refused(refusal.message, refusal.hint),
+                    }
+                }
                 Question::Restart { instance } => match self.node.restart_instance(instance).await {
                     Ok(()) => Answer::End,
                     Err(refusal) => Answer::Refused(refusal.message, refusal.hint),
@@ -95,31 +102,30 @@ impl SessionServer {
         Ok(())
     }
 
-    /// Forwards input to a job's terminal, if it has one, until the client disconnects.
+    /// Forwards input to a job's terminal or pipe, if it has one, until the client disconnects.
     async fn take_keys(
         &self,
         mut reading: impl AsyncRead + Send + Unpin,
         instance: InstanceId,
     ) -> Result<(), StreamError> {
         let person = AtTerminal::come(self, &instance);
-        let mut terminal = None;
+        let mut input = JobInput::new(&self.keeper, &instance);
         loop {
             match read_frame(&mut reading).await {
                 Ok(Typed::Input(bytes)) => {
-                    if !self.present().may_type(&instance, person.number, &bytes) {
-                        continue;
-                    }
-                    if terminal.is_none() {
-                        terminal = self.keeper.terminal(instance.clone()).await.and_then(|end| End::new(end).ok());
-                    }
-                    if let Some(end) = &terminal
-                        && end.write(&bytes).await.is_err()
-                    {
-                        terminal = None;
+                    if input.is_pipe().await || self.present().may_type(&instance, person.number, &bytes) {
+                        input.write(&bytes).await;
                     }
                 }
-                // A terminal has no end of input: Ctrl-D is a key. A job keeps running without readers.
-                Ok(Typed::InputEnd | Typed::NoReader(_)) => {}
+                // A terminal has no end of input: Ctrl-D is a key.
+                Ok(Typed::InputEnd) => {
+                    if input.is_pipe().await {
+                        input.close(true);
+                    }
+                }
+                Ok(Typed::InputLost) => self.keeper.end_input(instance.clone(), false),
+                // A job keeps running without readers.
+                Ok(Typed::NoReader(_)) => {}
                 Ok(Typed::Resize(size)) => {
                     self.present().resize(&instance, person.number, size);
                     self.keeper.resize(instance.clone(), size);
@@ -263,8 +269,9 @@ async fn feed(
                 }
             }
             (Ok(Typed::NoReader(stream)), Input::Pipe(_)) => readers.of(stream).cancel(),
-            (Ok(Typed::InputEnd | Typed::NoReader(_)), Input::Terminal(_)) | (Ok(Typed::Resize(_)), Input::Pipe(_)) => {
-            }
+            (Ok(Typed::InputEnd | Typed::NoReader(_)), Input::Terminal(_))
+            | (Ok(Typed::Resize(_)), Input::Pipe(_))
+            | (Ok(Typed::InputLost), _) => {}
             (Err(StreamError::Broken(_)), _) => return Ok(()),
             (Err(error), _) => return Err(error),
         }
@@ -347,7 +354,7 @@ async fn send_all(
     }
 }
 
-fn alive() -> Interval {
+pub(super) fn alive() -> Interval {
     let mut alive = interval_at(Instant::now() + ALIVE_EVERY, ALIVE_EVERY);
     alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     alive

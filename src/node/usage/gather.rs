@@ -102,11 +102,15 @@ impl UsageGather {
         let mut found = ServiceRequests::default();
         for (name, answer) in self.answers(holders, &view, &question).await {
             match answer {
-                Ok(answer) => found.routes.extend(answer.routes.into_iter().map(|route| (name.clone(), route))),
+                Ok(answer) => {
+                    found.routes.extend(answer.routes.into_iter().map(|route| (name.clone(), route)));
+                    found.past.extend(answer.requests);
+                }
                 Err(reason) => found.silent.push((name, reason.to_string())),
             }
         }
         found.silent.sort();
+        found.past = super::requests::merged(found.past);
         found
     }
 

@@ -20,7 +20,7 @@ pub(super) async fn answer(view: &View, question: &Question, known: &KnownUsage)
     }
     let mut routes = known.proxy.statistics().await;
     routes.retain(|route| route.service.as_ref() == Some(&question.service));
-    Answer { routes, ..Answer::default() }
+    Answer { routes, requests: known.proxy.last_hour(&question.service), ..Answer::default() }
 }
 
 /// Reads the usage of a service's instances and volumes on this node. Fails if none can be read.

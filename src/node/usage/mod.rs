@@ -11,6 +11,7 @@ pub mod gather;
 pub mod host;
 pub mod local;
 pub mod past;
+pub mod requests;
 pub mod serve;
 pub mod wire;
 
@@ -85,6 +86,8 @@ pub struct ServiceUsage {
 pub struct ServiceRequests {
     /// The statistics of each ingress node.
     pub routes: Vec<(NodeName, RouteStatistics)>,
+    /// The minutes of the last hour that have had requests, summed over the nodes.
+    pub past: Vec<requests::Minute>,
     /// The ingress nodes that did not respond, each with the reason.
     pub silent: Vec<(NodeName, String)>,
 }

@@ -59,6 +59,8 @@ pub struct Answer {
     pub routes: Vec<RouteStatistics>,
     #[n(4)]
     pub host: Option<HostUsage>,
+    #[cbor(n(5), default)]
+    pub requests: Vec<super::requests::Minute>,
 }
 
 #[cfg(test)]

@@ -59,6 +59,8 @@ fn stored_bytes_and_launch_hash_input_of_full_specifications() {
         let spec = ServiceSpec::parse(yaml).unwrap_or_else(|mistakes| panic!("{mistakes}"));
         let stored = spec.to_stored();
         assert_eq!(ServiceSpec::from_stored(&stored).unwrap(), spec);
+        let job = spec.one_off(Default::default(), narun_spec::Placement::Cluster { replicas: 1 });
+        assert_eq!(job.unwrap().privileges().user, spec.privileges().user, "`narun run` works for every service");
         writeln!(text, "stored {}", String::from_utf8(stored).unwrap()).unwrap();
         writeln!(text, "launch {}\n", String::from_utf8(spec.launch_hash_input()).unwrap()).unwrap();
     }

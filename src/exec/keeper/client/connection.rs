@@ -454,6 +454,7 @@ impl Connection {
                     | Request::Acknowledge { .. }
                     | Request::Extend { .. }
                     | Request::Resize { .. }
+                    | Request::EndInput { .. }
                     | Request::Names { .. }
             )
         });

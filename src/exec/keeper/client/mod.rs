@@ -127,11 +127,17 @@ impl KeeperClient {
         told.await.unwrap_or_else(|_| Err(gone()))
     }
 
-    /// The master side of an instance's terminal, for input, or `None` if the instance has no terminal.
+    /// Where to write an instance's input: the master side of its terminal, or its pipe. Only the first caller gets a
+    /// pipe, and must call [`Self::end_input`].
     pub async fn terminal(&self, instance: InstanceId) -> Option<OwnedFd> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Terminal(instance, answer)).ok()?;
         answered.await.ok()?
+    }
+
+    /// Closes an instance's input pipe, or kills the instance if the pipe is open and some input is missing.
+    pub fn end_input(&self, instance: InstanceId, is_whole: bool) {
+        self.ask(Request::EndInput { instance, is_whole });
     }
 
     /// Resizes an instance's terminal.

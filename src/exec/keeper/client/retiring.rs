@@ -51,7 +51,7 @@ impl Retiring {
         }
         let run = |Kept { plan, pid, .. }: &Kept| {
             let (instance, launch_hash) = (plan.instance.clone(), plan.launch_hash);
-            let (has_sockets, has_terminal) = (!plan.sockets.is_empty(), plan.terminal.is_some());
+            let (has_sockets, has_terminal) = (!plan.sockets.is_empty(), plan.terminal.is_some() || plan.takes_input);
             (
                 plan.run,
                 HeldRun { instance, pid: *pid, launch_hash, has_sockets, has_terminal, has_missed_reload: false },

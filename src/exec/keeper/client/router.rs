@@ -153,7 +153,9 @@ impl Router {
             | Request::Acknowledge { run }
             | Request::Names { run, .. }
             | Request::Extend { run, .. } => self.keeper_of_run(&run).send(request),
-            Request::Terminal { ref instance } | Request::Resize { ref instance, .. } => {
+            Request::Terminal { ref instance }
+            | Request::Resize { ref instance, .. }
+            | Request::EndInput { ref instance, .. } => {
                 self.keeper_of_terminal(instance).send(request);
             }
             Request::Freeze { name, ref instance, .. } | Request::Thaw { name, ref instance } => {

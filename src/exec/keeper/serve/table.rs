@@ -305,6 +305,28 @@ impl Keeper {
         self.instances.values().find(|one| one.plan().instance == *instance && one.terminal().is_some())
     }
 
+    /// The run of this instance whose input pipe is open, if any.
+    pub(super) fn with_input(&mut self, instance: &InstanceId) -> Option<&mut Instance> {
+        self.instances.values_mut().find(|one| one.plan().instance == *instance && one.input.is_open())
+    }
+
+    pub(super) fn end_input(&mut self, instance: &InstanceId, is_whole: bool) {
+        let Some(one) = self.with_input(instance).filter(|one| one.is_alive()) else { return };
+        if is_whole {
+            return one.input.close();
+        }
+        one.kill_tree();
+        let (run, log_dir) = (one.plan().known_run(), one.plan().log_dir.clone());
+        if let Some((log, _)) = self.logs.get_mut(&log_dir) {
+            log.append(
+                run,
+                Stream::Narun,
+                b"killed: its input was cut off
+",
+            );
+        }
+    }
+
     /// Resizes a terminal and records the new size in the log.
     pub(super) fn resize(&mut self, instance: &InstanceId, size: Size) {
         let Some(one) = self.with_terminal(instance) else { return };

@@ -33,6 +33,8 @@ use std::fmt;
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_crdt::access::{Action, Grant, Named, Right};
+use narun_crdt::revision::Revision;
+use narun_ledger_core::job::JobBody;
 use narun_spec::{Privileges, ServiceSpec, compose_key};
 
 pub use scoped::{is_problem_visible, service_of_instance};
@@ -43,12 +45,22 @@ pub use token_users::TokenUsers;
 pub enum Intent {
     /// Run this job again, or send input to it.
     UseJob(Box<ServiceSpec>),
+    /// The same for a job of `narun run`, which has the secrets and the connections of its service.
+    UseOneOff(Box<ServiceSpec>),
     /// Run a command beside an instance of this service.
     Enter(ServiceName),
     /// Read or write the files of this volume or of its snapshots.
     UseVolume(VolumeId),
     /// Deploy this workflow file, perhaps as a dry run.
     DeployWorkflow(String),
+}
+
+impl Intent {
+    /// The intent to use a job. `None` if this version cannot read it.
+    pub fn use_job(revision: &Revision) -> Option<Self> {
+        let spec = Box::new(ServiceSpec::from_stored(&revision.spec).ok()?);
+        Some(if revision.one_off.is_some() { Self::UseOneOff(spec) } else { Self::UseJob(spec) })
+    }
 }
 
 /// A named object.
@@ -67,6 +79,13 @@ impl Object {
     /// A job. A build counts as a part of its service.
     pub fn of_job(spec: &ServiceSpec) -> Self {
         Self::new(if spec.is_build() { "build" } else { "job" }, &spec.name)
+    }
+
+    /// A job in the ledger. One of `narun run` counts as a part of its service too.
+    pub fn of_stored_job(body: &JobBody) -> Option<Self> {
+        let revision: Revision = minicbor::decode(&body.0).ok()?;
+        let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
+        Some(if revision.one_off.is_some() { Self::new("program of", &spec.name) } else { Self::of_job(&spec) })
     }
 
     pub fn is_in_scope(&self, grant: &Grant) -> bool {

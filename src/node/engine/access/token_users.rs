@@ -70,7 +70,7 @@ impl TokenUsers {
         match ids.collect::<BTreeSet<u64>>() {
             ids if ids.is_empty() => Teams::default(),
             ids => {
-                // A job cannot have `connect`, but may use that of its team's services.
+                // A submitted job cannot have `connect`, but may use that of its team's services.
                 let own = self.targets.iter().filter(|(_, others)| ids.is_subset(others)).map(|(address, _)| *address);
                 let connects = spec.traffic.connect.iter().map(address).chain(own).collect();
                 Teams { ids, is_on_host: !spec.wants_own_network(), connect_port: config.proxy.connect_port, connects }

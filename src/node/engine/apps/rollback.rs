@@ -104,7 +104,8 @@ impl ClusterState {
         });
         let parts: Vec<Planned> = parts.collect::<Result<_, Refusal>>()?;
         let (commit, like) = (target.revision.commit.clone(), Some(target.id.number));
-        Ok(Plan { commit, like, removed: self.left_out(&app.name, &parts), parts, ..plan })
+        let message = target.revision.message.clone();
+        Ok(Plan { commit, message, like, removed: self.left_out(&app.name, &parts), parts, ..plan })
     }
 
     /// The plan for a part that runs once, if a later revision of it has succeeded. Its effect outlasts a rollback, and

@@ -47,6 +47,7 @@ pub(super) fn request(tag: &str, fields: &str) -> Up {
         app: app.name,
         tag: tag.to_owned(),
         commit: None,
+        message: None,
         parts,
         secrets,
         stamp: None,

@@ -31,6 +31,9 @@ const APPS_MAX: usize = 1_000;
 /// The maximum length of a commit's name, in bytes: a SHA-256 hash with a suffix.
 const COMMIT_LEN_MAX: usize = 128;
 
+/// How many characters of a commit's message are stored.
+const MESSAGE_LEN_MAX: usize = 200;
+
 /// A request to deploy an app.
 #[derive(Clone, Debug)]
 pub struct Up {
@@ -38,6 +41,8 @@ pub struct Up {
     pub tag: String,
     /// The git commit of the app's folder.
     pub commit: Option<String>,
+    /// Its message, of which the start of the first line is stored.
+    pub message: Option<String>,
     pub parts: Vec<NewPart>,
     pub secrets: BTreeMap<SecretName, Sent>,
     /// The stamp of the new revision. If the app has a revision with it, the request has been carried out before.
@@ -116,6 +121,11 @@ impl ClusterState {
         let parts: Vec<Planned> = up.parts.iter().map(plan).collect::<Result<_, _>>()?;
         let plan = Plan {
             commit: up.commit.clone(),
+            message: up
+                .message
+                .as_ref()
+                .and_then(|it| it.lines().next())
+                .map(|it| it.chars().take(MESSAGE_LEN_MAX).collect()),
             removed: self.left_out(&up.app, &parts),
             parts,
             secrets: up.staged(),

@@ -4,13 +4,12 @@ pub mod apps;
 pub mod changes;
 pub mod ledger;
 
+use crate::access::Object;
 use serde_json::{Value, json};
 
 use narun_crdt::access::{Action, Grant, Named};
-use narun_crdt::revision::Revision;
 use narun_ledger_core::event_queue::Event;
 use narun_ledger_core::job::Job;
-use narun_spec::ServiceSpec;
 
 /// The types of events that come from the ledger. All others are derived from views.
 pub const LEDGER_KINDS: [&str; 7] =
@@ -28,10 +27,7 @@ pub fn is_visible(grant: &Grant, kind: &str, name: &str, job: Option<&Job>) -> b
         "ticket" => grant.permits(Action::TicketManage),
         "node" => true,
         _ if !grant.is_scoped() => true,
-        "job" => job
-            .and_then(|job| minicbor::decode::<Revision>(&job.new.body.0).ok())
-            .and_then(|revision| ServiceSpec::from_stored(&revision.spec).ok())
-            .is_some_and(|spec| crate::access::Object::of_job(&spec).is_in_scope(grant)),
+        "job" => job.and_then(|job| Object::of_stored_job(&job.new.body)).is_some_and(|job| job.is_in_scope(grant)),
         "workflow" | "step" | "approval" | "queue" | "state" | "app" => grant.covers(Named::Other, name),
         "secret" | "file" => grant.covers(Named::Input, name),
         _ => grant.covers(Named::Service, name),

@@ -1,4 +1,4 @@
-//! Commands that users run alongside an instance with `narun exec`. Pure: builds the launch plan and keeps no state.
+//! What `narun exec` and `narun forward` need on the node of an instance. Pure: keeps no state.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use narun_spec::ServiceSpec;
 use super::launch::{Start, beside, program_for};
 use crate::ClusterState;
 use crate::access::{Affected, Object, authorize};
-use crate::effect::Response;
-use crate::input::Exec;
+use crate::effect::{Listener, Response};
+use crate::input::{Exec, Forward};
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::Rev;
+use crate::traffic::local_ports;
 
 /// Builds the launch plan for a command that runs alongside an instance on this node.
 pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> Answer {
@@ -66,6 +67,25 @@ pub(crate) fn plan_exec(cluster: &ClusterState, exec: Exec, out: &mut Out) -> An
     plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
     plan.env.extend(env);
     Ok(Response::ToRun(Box::new(plan)))
+}
+
+/// Finds a port of a running instance. Ports of the host that the instance does not declare are not its own.
+pub(crate) fn find_port(cluster: &ClusterState, Forward { instance: id, port, grant }: Forward) -> Answer {
+    let gone = || Refusal::unavailable(format!("`{id}` is not running on node `{}`", cluster.config.name));
+    let service = cluster.services.get(&id.service).ok_or_else(gone)?;
+    let (run, rev, _) = cluster.instances.running(service, id.index).ok_or_else(gone)?;
+    if let Some(grant) = grant {
+        let (owner, privileges) = (Object::new("instance of", &rev.spec.name), Some(rev.spec.privileges()));
+        authorize(&grant, [Affected::Program { owner, through: None, privileges }])?;
+    }
+    let mut runs = cluster.instances.backends(&id.service).chain(cluster.instances.starting(&id.service));
+    let local = runs.find(|one| one.run == run).ok_or_else(gone)?;
+    let address = local_ports(&local, &rev.spec, &service.current.spec).address(&port).ok_or_else(|| {
+        Refusal::invalid(format!("`{id}` does not have this port on node `{}`", cluster.config.name))
+            .hint(format!("`narun service endpoints {}` lists its ports", id.service))
+    })?;
+    let inside = cluster.instances.pid_of(&id.service, run).filter(|_| local.address.is_some());
+    Ok(Response::Listener(Listener { address, inside }))
 }
 
 /// A revision as it would be with another `user` and `group`.

@@ -18,7 +18,7 @@ use narun_core::release::GivenRelease;
 use narun_core::root::GivenRoot;
 use narun_core::terminal::Size;
 use narun_core::time::{Mono, Wall};
-use narun_crdt::revision::VolumeKey;
+use narun_crdt::revision::{OneOff, VolumeKey};
 use narun_crdt::shared_file::Pinned;
 use narun_ledger_core::run::{Fence, Run};
 use narun_spec::workflow::STEP_PROGRAM;
@@ -225,6 +225,8 @@ impl Start<'_> {
             network: names::own_network(self.rev, self.id),
             timeout_seconds: None,
             start_by: None,
+            takes_input: false,
+            connects: Vec::new(),
             teams: config.token_users.teams_of(self.rev, config),
         };
         if let Program::Image(Image { release: Some(_), .. }) = self.program {
@@ -306,6 +308,11 @@ impl Start<'_> {
             if let Ok(inside) = std::path::Path::new(program).strip_prefix(&plan.work_dir) {
                 *program = work_dir.join(inside).to_string_lossy().into_owned();
             }
+        }
+        if let Some(OneOff { command, takes_input }) = self.rev.revision.one_off.as_deref().cloned() {
+            (plan.instead, plan.takes_input) = (command, takes_input);
+            plan.connects =
+                self.rev.spec.traffic.connect.iter().map(|it| (it.service.clone(), it.port.clone())).collect();
         }
         let root = work_dir.to_string_lossy();
         LaunchPlan { env: self.environment(config, &root), work_dir, ..plan }
@@ -468,6 +475,7 @@ pub(crate) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, port
         notify: None,
         terminal: None,
         network: None,
+        takes_input: false,
         check: Some(Check { placeholder: None, refresh: None, probe: Some(probe) }),
         ports,
         ..plan

@@ -491,6 +491,10 @@ impl Instances {
         Some((one.run()?, satisfied_by(service, one.target().launch_hash)?, one.ports().to_vec()))
     }
 
+    pub(crate) fn pid_of(&self, name: &ServiceName, run: RunId) -> Option<u32> {
+        self.all_of(name).find(|(_, one)| one.run() == Some(run))?.1.pid()
+    }
+
     /// A service's runs on this node.
     pub(crate) fn runs_of(&self, name: &ServiceName) -> impl Iterator<Item = RunId> {
         self.all_of(name).filter_map(|(_, one)| one.run())

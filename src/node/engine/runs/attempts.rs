@@ -17,6 +17,7 @@ use narun_ledger_core::runner::{HeldAttempt, Permit};
 use narun_spec::RunMode;
 use narun_spec::workflow::recipe::Report;
 
+use super::callers::Callers;
 use super::steps::Given;
 use crate::access::deploy_steps::StepToken;
 use crate::effect::Effect;
@@ -39,6 +40,7 @@ pub(super) struct Attempts {
     all: BTreeMap<RunId, Attempt>,
     /// Whether an attempt was added since the last check.
     has_new: bool,
+    pub(super) callers: Callers,
 }
 
 #[derive(Debug)]
@@ -190,6 +192,7 @@ impl Attempts {
 
     /// Forgets an attempt and returns its working directory.
     pub(super) fn forget(&mut self, name: RunId) -> Option<PathBuf> {
+        self.callers.remove(&name);
         self.all.remove(&name).map(|attempt| attempt.work_dir)
     }
 
@@ -231,6 +234,7 @@ impl Attempts {
 
     fn take_over(&mut self, now: Mono, kept: &[Kept]) {
         for Kept { plan, ended, is_starting, .. } in kept {
+            self.callers.add(plan);
             let handed = if *is_starting { Handed::launching(now, plan) } else { Handed::default() };
             let phase = if ended.is_some() { Phase::Ended } else { Phase::Handed(handed) };
             match self.all.get_mut(&plan.run) {
@@ -323,6 +327,7 @@ impl Engine {
             ProcessEvent::KeeperLost => {
                 self.components.singletons.lost();
                 runs.attempts = Attempts::default();
+                self.dirty.traffic = true;
                 runs.runner.keeper_lost(now);
                 runs.own.all_ended(&runs.runner);
                 return Some(ProcessEvent::KeeperLost);
@@ -435,6 +440,7 @@ impl Engine {
                         attempt.stop = plan.stop;
                         attempt.phase = Phase::Handed(Handed::launching(self.cluster.now.mono, &plan));
                     }
+                    self.cluster.runs.attempts.callers.add(&plan);
                     out.act(Effect::Launch(plan));
                 }
                 LaunchDecision::Fail(error) => {

@@ -7,12 +7,14 @@
 
 mod attempts;
 mod builds;
+mod callers;
 #[cfg(test)]
 mod edit_tests;
 mod firing;
 mod health;
 mod jobs;
 pub(crate) mod leases;
+pub(crate) mod one_off;
 mod own;
 #[cfg(test)]
 mod pause_tests;

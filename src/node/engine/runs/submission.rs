@@ -40,7 +40,7 @@ pub(crate) fn prepare_job(
 ) -> Result<NewJob, Refusal> {
     let Submission { mut spec, images, files: new } = submission;
     cluster.all_know("jobs", Feature::Jobs)?;
-    let RunMode::Job(job) = spec.mode.clone() else {
+    let RunMode::Job(_) = spec.mode else {
         let text = format!("`{}` is not a job", spec.name);
         return Err(Refusal::invalid(text).hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
     };
@@ -49,15 +49,26 @@ pub(crate) fn prepare_job(
         return Err(Refusal::invalid(text).hint("write to a host path or to a server instead"));
     }
     let files = cluster.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
-    let blobs = blobs(&images, &files, cluster.me);
-    let class = class_of(&spec, &images);
     let revision = cluster.revision(&spec, Draft::of_job(images, files), None);
+    for_ledger(cluster, &spec, revision, out)
+}
+
+/// What the ledger needs to know about the revision of a job.
+pub(super) fn for_ledger(
+    cluster: &ClusterState,
+    spec: &ServiceSpec,
+    revision: Revision,
+    out: &mut Out,
+) -> Result<NewJob, Refusal> {
+    let RunMode::Job(job) = spec.mode.clone() else { unreachable!("the callers pass a job") };
+    let (blobs, class) = (blobs(&revision.images, &revision.files, cluster.me), class_of(spec, &revision));
+    let has_many_blobs = spec.container.image.is_some() || revision.one_off.is_some();
     let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
     let limit = |text: String| Err(Refusal::limit(text).hint("pass long text as a file with `--file`"));
     if body.0.len() > BODY_LEN_MAX {
         return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
     }
-    let blobs_max = if spec.container.image.is_some() { BLOBS_MAX } else { PLAIN_BLOBS_MAX };
+    let blobs_max = if has_many_blobs { BLOBS_MAX } else { PLAIN_BLOBS_MAX };
     if blobs.len() > blobs_max {
         return limit(format!("the job has {} files; the limit is {blobs_max}", blobs.len()));
     }
@@ -97,7 +108,7 @@ fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<JobBlob> {
 }
 
 /// Hashes everything that determines where a job can run (see `eligibility`).
-fn class_of(spec: &ServiceSpec, images: &[Image]) -> JobClass {
+fn class_of(spec: &ServiceSpec, Revision { images, app, .. }: &Revision) -> JobClass {
     let mut hasher = blake3::Hasher::new();
     let mut add = |text: &str| {
         hasher.update(&(text.len() as u64).to_be_bytes()).update(text.as_bytes());
@@ -106,6 +117,7 @@ fn class_of(spec: &ServiceSpec, images: &[Image]) -> JobClass {
     add(programs::of_host(spec, images).unwrap_or_default());
     images.iter().for_each(|image| add(&image.platform.to_string()));
     spec.container.image.iter().for_each(|_| add(&format!("image {:?}", spec.container.network)));
+    app.iter().for_each(|_| add("part"));
     spec.secrets().into_iter().for_each(|secret| add(secret.as_str()));
     // A node can be limited to queues, but not for builds.
     match &spec.mode {

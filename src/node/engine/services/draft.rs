@@ -129,6 +129,7 @@ impl ClusterState {
             renames: Vec::new(),
             secrets: draft.secrets,
             built_with: BTreeMap::new(),
+            one_off: None,
             chooses_order: false,
         }
     }

@@ -151,7 +151,8 @@ impl ClusterState {
             let is_assigned = || self.assignments.get(*name).into_iter().flatten().any(|one| one.is_of(&self.me));
             self.instances.has(name) || self.leases.is_ready(name, &self.me) || is_assigned()
         };
-        self.traffic.targets.keys().filter(is_here).flat_map(|name| self.connects_of(name))
+        let of_services = self.traffic.targets.keys().filter(is_here).flat_map(|name| self.connects_of(name));
+        of_services.chain(self.runs.callers().connects())
     }
 
     /// The port that an entry of `connect` leads to, or why there is none.

@@ -47,7 +47,7 @@ use narun_spec::traffic::{Connect, Tls};
 use crate::ClusterState;
 use crate::services::Rev;
 
-pub(crate) use table::{LocalRun, routed_ports};
+pub(crate) use table::{LocalRun, local_ports, routed_ports};
 
 /// An index over the catalog. It is empty in a cluster without routes and `connect`.
 #[derive(Debug, Default)]

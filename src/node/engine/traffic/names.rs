@@ -127,6 +127,7 @@ pub(crate) fn own_network(rev: &Rev, instance: &InstanceId) -> Option<OwnNetwork
         names: Names::default(),
         dns: container.dns.clone(),
         is_internal: container.network == Some(NetworkMode::Internal),
+        part: rev.revision.one_off.is_some().then(|| spec.name.clone()),
     })
 }
 

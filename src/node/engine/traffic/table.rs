@@ -43,6 +43,7 @@ impl ClusterState {
     pub(crate) fn needs_proxy(&self) -> bool {
         self.proxy_facts().is_ingress()
             || self.connects_here().next().is_some()
+            || !self.runs.callers().is_empty()
             || self.instances.services().any(|name| self.is_proxied(name))
     }
 
@@ -186,7 +187,7 @@ impl ClusterState {
 }
 
 /// The TCP ports that belong to a run. The proxy connects to no other port of the host.
-fn local_ports(run: &LocalRun, spec: &ServiceSpec, current: &ServiceSpec) -> LocalPorts {
+pub(crate) fn local_ports(run: &LocalRun, spec: &ServiceSpec, current: &ServiceSpec) -> LocalPorts {
     let (own_network, loopback) = (run.address.map(IpAddr::V4), IpAddr::V4(Ipv4Addr::LOCALHOST));
     let ports = spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp).filter_map(|port| {
         let given = run.ports.iter().find(|given| given.name == port.name)?;

@@ -40,6 +40,7 @@ async fn up(world: &mut World, host: usize, tag: &str, worker: Program, has_extr
         app,
         tag,
         commit: None,
+        message: None,
         stamp: None,
         parts,
         secrets: Default::default(),

@@ -173,8 +173,18 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     }
     parts.extend(has_shared_volume(user).then(|| owner(user, &tag)));
     let remove = all_parts(user);
-    let mut check =
-        Up { app, tag, commit: None, parts, secrets, stamp: None, remove, allows_empty_volumes: false, dry_run: true };
+    let mut check = Up {
+        app,
+        tag,
+        commit: None,
+        message: None,
+        parts,
+        secrets,
+        stamp: None,
+        remove,
+        allows_empty_volumes: false,
+        dry_run: true,
+    };
     let Response::AppRevised(checked) = self::check(user, &mut check).await? else { return None };
     user.with_history(|history| {
         for (release, part) in releases.into_iter().zip(&file.parts) {

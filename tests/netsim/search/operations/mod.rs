@@ -100,6 +100,7 @@ operations! {
         Services 2 services::restore [Restore];
         Services 1 services::rebalance [Rebalance];
         Services 1 services::exec [Authorize, Exec];
+        Services 1 services::forward [FindPort];
         Services 1 services::ask_impact [Impact];
         Services 1 services::status [Problems];
         Services 1 services::prepare_builds [PrepareBuilds];
@@ -146,6 +147,7 @@ operations! {
         Work 5 work::retry [RetryWorkflow];
         Work 1 work::cancel [];
         Work 10 work::submit_job [PrepareJob, WhyWaits];
+        Work 4 work::run_one_off [PrepareOneOff];
         Work 1 work::pause_queue [];
 
         States 20 states::apply [States];
@@ -185,6 +187,7 @@ pub(super) fn subject_of(request: &Request) -> String {
     match request {
         Request::Deploy(deploy) => deploy.spec.name.to_string(),
         Request::PrepareJob(job) => job.spec.name.to_string(),
+        Request::PrepareOneOff(new) => new.service.to_string(),
         Request::Up(up) => up.app.to_string(),
         Request::RollBackApp(rollback) => rollback.app.to_string(),
         Request::DeleteApp { app, .. } => app.to_string(),

@@ -1,5 +1,6 @@
 //! Operations on services and schedules.
 
+use narun_core::traffic::Port;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use narun_crdt::doc_kind::DocKind;
 use narun_engine::access::Intent;
 use narun_engine::effect::Response;
 use narun_engine::impact::Operation;
-use narun_engine::input::{Deploy, DeployRules, Exec, Request};
+use narun_engine::input::{Deploy, DeployRules, Exec, Forward, Request};
 use narun_engine::services::releases::NewBuilds;
 use narun_engine::view::ServiceView;
 use narun_ledger::command::{Command, CronKey};
@@ -246,6 +247,13 @@ pub(super) async fn exec(mut user: User) -> Option<()> {
         grant: grant.map(Box::new),
     })))
     .await
+}
+
+pub(super) async fn forward(mut user: User) -> Option<()> {
+    let instance = own_instance(&mut user)?;
+    user.send(Request::Authorize(Intent::Enter(instance.service.clone()))).await?;
+    let (port, grant) = (Port::Named("http".to_owned()), user.token.take().map(|token| Box::new(token.grant)));
+    user.ask(Request::FindPort(Box::new(Forward { instance, port, grant }))).await
 }
 
 pub(super) async fn ask_impact(mut user: User) -> Option<()> {

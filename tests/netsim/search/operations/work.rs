@@ -1,5 +1,8 @@
 //! Operations on jobs and workflows.
 
+use narun_crdt::revision::OneOff;
+use narun_engine::input::NewOneOff;
+use narun_spec::OneOffOptions;
 use std::collections::BTreeMap;
 
 use narun_core::ids::WorkflowName;
@@ -139,6 +142,15 @@ pub(super) async fn submit_job(mut user: User) -> Option<()> {
     user.node().propose(Command::Submit { jobs: vec![(*job).clone()] }).await?;
     user.token = None;
     user.ask(Request::WhyWaits(job.body)).await
+}
+
+pub(super) async fn run_one_off(mut user: User) -> Option<()> {
+    let (service, what) = (user.any_service()?, OneOff { command: vec!["sh".to_owned()], takes_input: false });
+    let options = OneOffOptions { timeout_seconds: 20, ..OneOffOptions::default() };
+    let request = Request::PrepareOneOff(Box::new(NewOneOff { service, what, options, node: None }));
+    let Response::JobPrepared(job) = user.send(request).await? else { return None };
+    user.disturb(&job.id.to_string());
+    user.node().propose(Command::Submit { jobs: vec![*job] }).await.map(drop)
 }
 
 pub(in crate::search) async fn pause_queue(mut user: User) -> Option<()> {

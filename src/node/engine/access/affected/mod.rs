@@ -180,6 +180,18 @@ impl List<'_> {
                 self.program(Object::of_job(spec), None, spec);
                 self.new_program(spec, None, &[]);
             }
+            Request::PrepareOneOff(new) => {
+                self.items.push(Affected::Action(Action::ProgramExec));
+                self.document(DocKind::Service(new.service.clone()));
+                self.service(&new.service, None);
+                let spec = cluster.services.get(&new.service).map(|service| &service.current.spec);
+                let demand = spec.map(|spec| Demand { is_job: true, instances: 1, ..cluster.demand_of(spec) });
+                self.items.extend(demand.map(Affected::Memory));
+            }
+            Request::Authorize(Intent::UseOneOff(spec)) => {
+                self.items.push(Affected::Action(Action::ProgramExec));
+                self.program(Object::new("program of", &spec.name), None, spec);
+            }
             Request::Authorize(Intent::Enter(service)) => {
                 self.document(DocKind::Service(service.clone()));
                 self.service(service, None);
@@ -276,6 +288,7 @@ impl List<'_> {
             | Request::ByToken { .. }
             | Request::ByUser { .. }
             | Request::Exec(_)
+            | Request::FindPort(_)
             | Request::IdentifyStep(_)
             | Request::CleanStore(_)
             | Request::DrainForShutdown

@@ -43,6 +43,7 @@ fn up(node: &mut Node, app: &str, parts: &[(&str, &str)]) {
         app: app.name,
         tag,
         commit: None,
+        message: None,
         stamp: None,
         parts,
         secrets: BTreeMap::new(),
