@@ -241,6 +241,10 @@ impl Connection {
         };
         let url = context.urls.first().ok_or_else(|| Failure::usage("the context has no URL"))?;
         let (client, relay) = if url.starts_with(SCHEME) {
+            if self.token.is_some() {
+                return Err(Failure::usage("`--token` cannot limit an SSH login, which may do everything")
+                    .hint("use the token with `--api https://HOST:PORT`"));
+            }
             let hosts = context.urls.iter().map(|url| url.parse()).collect::<Result<_, _>>().map_err(Failure::usage)?;
             let relay = Arc::new(Ssh::new(hosts, context.cluster.clone(), self.prompts));
             (Client::relayed(relay.clone(), timeout), Some(relay))

@@ -1,5 +1,6 @@
 //! Adapters between the API, the network and the node's shells. Wiring.
 
+use narun_node::sessions::Question;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -31,10 +32,12 @@ pub(crate) struct SessionStreams {
 }
 
 impl SessionBackend for SessionStreams {
-    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+    fn open(&self, node: NodeKey, question: &Question) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+        let protocol =
+            if matches!(question, Question::Forward { .. }) { Protocol::Forward } else { Protocol::Sessions };
         Box::pin(async move {
             if node != self.me {
-                return self.transport.connect(node, Protocol::Sessions).await;
+                return self.transport.connect(node, protocol).await;
             }
             let (near, far) = tokio::io::duplex(OWN_SESSION_LEN);
             let server = self.server.clone();

@@ -139,9 +139,11 @@ pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, serve
         |it, stream| async move { it.serve(stream).await },
     ));
     tasks.spawn(known.past.run(node.clone()));
-    tasks.spawn(peers::serve(transport.clone(), Protocol::Sessions, sessions, |it, stream| async move {
-        it.serve(stream).await
-    }));
+    for protocol in [Protocol::Sessions, Protocol::Forward] {
+        tasks.spawn(peers::serve(transport.clone(), protocol, sessions.clone(), |it, stream| async move {
+            it.serve(stream).await
+        }));
+    }
     tasks.spawn(streams::serve(transport.clone(), ledger.clone()));
     tasks.spawn(watch_ledger(me, ledger.clone(), inputs.clone()));
     tasks.spawn(place.follow(transport.clone(), inputs.clone()));

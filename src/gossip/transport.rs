@@ -127,6 +127,8 @@ pub enum Protocol {
     Volumes,
     /// Terminals, and the live output of jobs.
     Sessions,
+    /// Sessions that carry a connection to a port. They have their own limit, because one user opens many.
+    Forward,
     /// Requests to the ledger, and messages between its voters.
     Ledger,
     /// Carries another stream through a third member. Served by the transport itself.
@@ -148,6 +150,7 @@ impl Protocol {
             Self::Usage => "/narun/usage/1",
             Self::Volumes => "/narun/volumes/1",
             Self::Sessions => "/narun/sessions/1",
+            Self::Forward => "/narun/forward/1",
             Self::Ledger => "/narun/ledger/1",
             Self::Relay => "/narun/relay/1",
         }
@@ -155,7 +158,7 @@ impl Protocol {
 
     /// Whether this protocol carries bulk data that must not delay gossip and leases.
     fn is_large(self) -> bool {
-        matches!(self, Self::Blobs | Self::Pieces | Self::Volumes | Self::Logs | Self::Sessions)
+        matches!(self, Self::Blobs | Self::Pieces | Self::Volumes | Self::Logs | Self::Sessions | Self::Forward)
     }
 }
 

@@ -62,7 +62,8 @@ export function appHealth({ revision, parts }) {
 }
 
 /** @param {App} app */
-export const readyParts = (app) => app.parts.filter((part) => partHealth(part)[0] === "good").length;
+export const readyParts = (app) =>
+  app.parts.filter((part) => part.state === "ready" && partHealth(part)[0] !== "bad").length;
 
 /** @param {App[]} all */
 export const list = (all) =>

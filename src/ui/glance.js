@@ -29,8 +29,8 @@ export const allRoutes = () =>
 export function backups() {
   /** @type {[Volume[] | undefined, Snapshot[] | undefined]} */
   const [volumes, snapshots] = [
-    lookIf("service.read", "v1/volumes", { when: /^service-/, every: 30_000, isExtra: true }).value,
-    lookIf("service.read", "v1/snapshots", { isExtra: true }).value,
+    lookIf("service.read", "v1/volumes", { when: /^(app|service|instance)-/, isExtra: true }).value,
+    lookIf("service.read", "v1/snapshots", { when: /^app-/, every: 10_000, isExtra: true }).value,
   ];
   if (!volumes || !snapshots) return undefined;
   const key = (/** @type {Volume | Snapshot} */ one) => `${one.instance}/${one.volume} ${one.origin}`;

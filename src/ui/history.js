@@ -110,11 +110,11 @@ export function outputButton(name, { revision, failure, changed }) {
 /** @type {Record<string, import("./parts.js").Kind | undefined>} */
 const OUTCOME_KINDS = { "rolling-out": "busy", failed: "bad", "rolled-back": "bad" };
 
-/** @param {string} name @param {AppRevision} one @param {AppRevision} [previous] */
-function row(name, one, previous) {
+/** @param {string} name @param {AppRevision} one @param {AppRevision | undefined} previous @param {boolean} isInForce */
+function row(name, one, previous, isInForce) {
   const { revision, outcome, like, cause, current, failure, message, commit, tag } = one;
   const word = outcome.replace("-", " ");
-  const canReturn = !current && !failure && cause !== "down" && mayAffect("service.deploy");
+  const canReturn = !isInForce && !failure && cause !== "down" && mayAffect("service.deploy");
   const details = [like && `${cause} to ${like}`, !commit?.startsWith(tag.slice(0, 7)) && message && tag];
   return h(
     "tr",
@@ -163,8 +163,10 @@ export function appRevisions(name) {
   const all = live.value ?? [];
   const previous = (/** @type {AppRevision} */ one) =>
     all.find((other) => other.revision < one.revision && other.outcome !== "superseded");
+  const { like } = all.find((one) => one.current) ?? {};
+  const isInForce = (/** @type {AppRevision} */ one) => one.current || one.revision === like;
   // The usual target of a rollback is always listed.
-  const count = Math.max(SHOWN, 1 + all.findIndex((one) => !one.current && one.outcome === "healthy"));
+  const count = Math.max(SHOWN, 1 + all.findIndex((one) => !isInForce(one) && one.outcome === "healthy"));
   const items = expanded.has(name) ? all : all.slice(0, count);
   const expand = () => {
     expanded.add(name);
@@ -180,7 +182,7 @@ export function appRevisions(name) {
           items,
           empty: "No revisions.",
           head: ["Revision", "Version", "Outcome", "By", ["", "num"]],
-          row: (one) => row(name, one, previous(one)),
+          row: (one) => row(name, one, previous(one), isInForce(one)),
         })
       : waiting(live),
     items.length < all.length && h("p.buttons", null, h("button", { onclick: expand }, `All ${all.length} revisions`)),

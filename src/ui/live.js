@@ -39,6 +39,9 @@ const AGAIN_AFTER = 2_000;
 /** The delay of the first request for an extra. A list has one for each row, and sending them would delay its paint. */
 const EXTRA_AFTER = 100;
 
+/** After this time without any response to a request, the node counts as silent. A cut link closes no WebSocket. */
+const SILENT_AFTER = 8_000;
+
 /** How many events are kept. */
 const EVENTS_MAX = 1_000;
 
@@ -73,8 +76,13 @@ class Live {
     const began = performance.now();
     this.abort = new AbortController();
     const path = (this.value && this.interest.next?.(this.value)) ?? this.path;
+    const silence = setTimeout(() => {
+      link.isSilent ||= path === this.path && link.answeredAt < began;
+      if (link.isSilent) changed();
+    }, SILENT_AFTER);
     try {
       const value = await call("GET", path, undefined, this.abort.signal);
+      [link.isSilent, link.answeredAt] = [false, performance.now()];
       this.value = this.interest.take ? this.interest.take(value, this.value) : value;
       this.error = null;
     } catch (error) {
@@ -82,6 +90,7 @@ class Live {
       // What is gone is not shown any more.
       if (this.error?.status === 404) this.value = undefined;
     }
+    clearTimeout(silence);
     this.isAsking = false;
     // A node that waits for a change is not busy.
     this.answeredAt = performance.now();
@@ -236,7 +245,7 @@ export function forget() {
 export const events = [];
 
 /** Whether the node is heard. */
-export const link = { isOpen: false, wasOpen: false };
+export const link = { isOpen: false, wasOpen: false, isSilent: false, answeredAt: 0 };
 
 /** Follows the cluster. @returns {() => void} ends that */
 export function listen() {

@@ -152,7 +152,7 @@ function draw() {
   shown = next;
   document.title = `${next.title} · narun`;
   render(header, heading(part));
-  render(main, [!link.isOpen && link.wasOpen && lost(), ...next.content]);
+  render(main, [(link.isSilent || (!link.isOpen && link.wasOpen)) && lost(), ...next.content]);
   dialogs.forEach((draw) => draw());
   render(messages, dialogs.size === 0 ? sayings() : []);
   if (!isWaiting()) loading ??= setTimeout(loadAll, LOAD_AFTER);

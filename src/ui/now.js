@@ -48,7 +48,7 @@ function questions() {
 /** Whether an event is worth a line here: what happens all the time, as it should, is not. @param {import("./types").Happening} event */
 const isChange = ({ type, state }) =>
   !/^(slot-claimed|instance-|token-|ticket-|revision-(accepted|rolling))/.test(type) &&
-  !(type === "run-ended" && state === "succeeded");
+  !(/^(run|job)-/.test(type) && state === "succeeded");
 
 /** The latest changes. What happens again and again takes one line. */
 function changes() {
@@ -113,7 +113,8 @@ export function page() {
           null,
           mayAffect("job.run") &&
             h("button", { onclick: () => using("command", (it) => it.runCommand()) }, "Run a command"),
-          mayAffect("service.deploy") && h("button.primary", { onclick: () => deploy() }, "Deploy"),
+          mayAffect("service.deploy") &&
+            h("button", { class: !isEmpty && "primary", onclick: () => deploy() }, "Deploy"),
         ),
       ),
       !isEmpty && may("service.read") && h("div.glance", { key: "glance" }, later("glance")?.glance()),

@@ -100,7 +100,7 @@ function shown({ problem, details }, all) {
     () =>
       call("POST", path, body);
   const remedy = () => {
-    if (problem.code === "update-rolled-back") return null;
+    if (["update-rolled-back", "connect-failing", "no-ingress", "route-conflict"].includes(problem.code)) return null;
     if (["volume-unreachable", "volume-missing"].includes(problem.code)) {
       const onclick = () => restore({ id: null, instance: subject });
       return (

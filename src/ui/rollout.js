@@ -46,7 +46,8 @@ const build = ({ job_id: id, name, state, node, started_at, ended_at }) =>
       null,
       mark(ended_at ? "bad" : "busy", state),
       ended_at ? `The build of ${name} failed ${ago(ended_at)}` : `Building ${name}`,
-      !ended_at && (node ? ` on ${node}, for ${took(started_at, null)}` : ": waiting for a node"),
+      !ended_at &&
+        (node ? ` on ${node}, for ${took(started_at, null)}` : ": waiting for a node that has a free slot for jobs"),
     ),
     may("logs.read") &&
       own("div", { class: "panel build" }, output, { title: `the build of ${name}`, run: id, isOver: !!ended_at }),
@@ -78,13 +79,14 @@ export function rollout(app) {
 export function commands(app) {
   const all = jobsOf(app).filter((job) => job.kind === "run");
   const items = all.filter((job, at) => at < COMMANDS_SHOWN || !job.ended_at);
-  const row = (/** @type {Job} */ { job_id: id, name, command, state, owner, submitted_at: at, ended_at }) =>
+  const row = (/** @type {Job} */ { job_id: id, name, command, state, submitted_by: by, submitted_at: at, ended_at }) =>
     h(
       "tr",
       { key: id },
       h("th", { scope: "row" }, mark(ended_at ? kindOf(state) : "busy", state), linkTo(`#/jobs/${id}`, command)),
       h("td", null, name),
-      h("td", { title: exact(at) }, owner, h("small", null, `${state}, ${ago(ended_at ?? at)}`)),
+      h("td", null, state),
+      h("td", { title: exact(at) }, by, h("small", null, ago(at))),
     );
   return (
     items.length > 0 &&
@@ -92,7 +94,7 @@ export function commands(app) {
       "section",
       { key: "commands" },
       h("h2", null, "Commands"),
-      table({ id: "commands", items, empty: "", head: ["Command", "Part", "By"], row }),
+      table({ id: "commands", items, empty: "", head: ["Command", "Part", "State", "By"], row }),
     )
   );
 }

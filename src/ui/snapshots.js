@@ -21,10 +21,11 @@ const [BUSY_EVERY, IDLE_EVERY] = [1_000, 5_000];
 const isOpen = ({ state }) => state !== "complete" && state !== "failed";
 
 /** Takes a snapshot of all volumes of a volume's instance. @param {Volume} volume */
-export function snapshotButton({ service, instance, node, state }) {
+export function snapshotButton({ service, instance, node, node_status, state }) {
   const which = { index: Number(instance.slice(instance.lastIndexOf("-") + 1)), node };
   return (
     may("volume.snapshot") &&
+    node_status !== "down" &&
     (state === "used" || state === "idle") &&
     button("Snapshot", () => call("POST", `v1/volumes/${named(service)}/snapshots`, which), {
       label: `Take a snapshot of ${instance}`,

@@ -46,18 +46,22 @@ export function restore({ id, instance, volume }) {
     const plan = await act(() => call("POST", path, { ...body, dry_run: true }));
     if (!plan) return;
     const filled = plan.volumes.map((one) => ({
-      fate: "kept",
-      message: `\`${one.volume}\` gets ${size(one.size)} from ${ago(one.taken_at)}; its data is kept for a day`,
+      fate: "replaced",
+      message: `\`${one.volume}\`, by its snapshot of ${ago(one.taken_at)} (${size(one.size)}). The replaced data is kept for a day.`,
     }));
     const emptied = plan.emptied.map((name) => ({ fate: "lost", message: `\`${name}\` starts empty` }));
-    const question = `Restore \`${plan.instance}\` on \`${plan.to}\`? It loses everything that was written since.`;
+    const question = `Restore \`${plan.instance}\` on \`${plan.to}\`? It loses what was written after the snapshot.`;
     if (!(await confirmed("Restore", question, [...emptied, ...filled]))) return;
     if (await act(() => call("POST", path, { ...body, node: plan.to }), `Restoring \`${plan.instance}\``)) close();
   }
   dialog(id ? `Restore snapshot ${id}` : "Restore the newest snapshot", (close) => [
     form(
       { name: "Continue", send: () => send(close), close },
-      field("Instance", line(wish, "instance", { required: true }), "It can belong to another service."),
+      field(
+        "Instance",
+        line(wish, "instance", { required: true }),
+        "Name another instance to restore into that one instead.",
+      ),
       volume &&
         field(
           "Volumes",

@@ -116,7 +116,7 @@ await dialog.locator(".added", { hasText: "<i>USD</i>" }).first().waitFor();
 await accessible(page, "changes");
 await shot(page, "daily-changes");
 await page.keyboard.press("Escape");
-await page.getByRole("img", { name: /^Requests per minute .*at most [1-9].*; revision 2 at/ }).waitFor();
+await page.getByRole("img", { name: /^Requests from .*at most [1-9].*; revision 2 at/ }).waitFor();
 
 // A console, by keyboard.
 await toApp();

@@ -25,7 +25,7 @@ await row
   .locator("td.num", { hasText: /^[1-9]/ })
   .first()
   .waitFor();
-await page.getByRole("img", { name: /^Requests per minute/ }).waitFor();
+await page.getByRole("img", { name: /^Requests from/ }).waitFor();
 await page.locator("#certificates").getByText("secure.test").first().waitFor();
 
 await button("Access log").click();

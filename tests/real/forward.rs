@@ -103,6 +103,24 @@ fn any_port_of_an_own_network_is_reached_and_only_a_whole_response_ends_cleanly(
             [80, 7, 9].map(|port| forward(&cluster[1], &format!("forward app 0:{port}")));
         assert!(exchange(&web, b"GET /hostname HTTP/1.0\r\n\r\n").unwrap().ends_with("app-0\n"));
         assert_eq!(exchange(&count, &vec![7; 20 << 20]).unwrap().trim(), (20 << 20).to_string());
+        // Many connections leave room for other sessions.
+        let mut open: Vec<TcpStream> = (0..110).map(|_| connect(&count)).collect();
+        open.iter_mut().for_each(|stream| stream.write_all(b"x").unwrap());
+        let processes = || {
+            cluster[1].ok(&[
+                "exec",
+                "app",
+                "--",
+                "sh",
+                "-c",
+                "busybox ps -o args | busybox grep -c '^busybox wc'; true",
+            ])
+        };
+        eventually("100 connections", || (processes() == "100\n").then_some(()));
+        for mut stream in open {
+            stream.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(std::io::read_to_string(&mut stream).unwrap(), "1\n");
+        }
         assert_eq!(connect(&closed).read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
         cluster[1].run(&words("forward app")).refused(1, &[]);
     });

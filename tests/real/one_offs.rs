@@ -13,6 +13,10 @@ use crate::upgrade::in_own_network;
 
 /// Deploys a version of an app whose part `web` connects to a server on the first node, and has no instance elsewhere.
 fn up(cluster: &Cluster, version: &str) {
+    cluster[0].ok(&["up", &write(cluster, version, "")]);
+}
+
+fn write(cluster: &Cluster, version: &str, more: &str) -> String {
     let app = "
 name: shop
 secretsFile: .env
@@ -27,12 +31,14 @@ services:
 ";
     let folder = cluster.dir().join("shop");
     std::fs::create_dir_all(&folder).unwrap();
-    for (name, text) in
-        [("narun.yaml", app), (".env", &format!("KEY=secret-of-{version}")), ("version", &format!("{version}\n"))]
-    {
+    for (name, text) in [
+        ("narun.yaml", &format!("{app}{more}")),
+        (".env", &format!("KEY=secret-of-{version}")),
+        ("version", &format!("{version}\n")),
+    ] {
         std::fs::write(folder.join(name), text).unwrap();
     }
-    cluster[0].ok(&["up", folder.to_str().unwrap()]);
+    folder.to_str().unwrap().to_owned()
 }
 
 fn ended(node: &Node, id: &str) -> Value {
@@ -78,6 +84,13 @@ fn a_command_has_the_settings_of_its_part_and_outlives_deploys_and_its_node() {
         assert_eq!(cluster[0].ok(&shell("cat version")), "v2\n");
         std::fs::write(gate, "").unwrap();
         assert_eq!(cluster[0].ok(&["job", "attach", &id]), "of-v1 v1\nv2\n");
+
+        // A revision whose migration has not finished is not used.
+        let _up = Beside::start(&mut cluster[0].command(&["up", &write(&cluster, "v3", "preDeploy: sleep 600")]));
+        eventually("the rollout", || {
+            (cluster[0].json(&words("app info shop"))["revision"]["revision"] == 3).then_some(())
+        });
+        assert_eq!(cluster[0].ok(&shell("echo ${KEY#*-} $(cat version)")), "of-v2 v2\n");
     });
 }
 
@@ -85,14 +98,25 @@ fn a_command_has_the_settings_of_its_part_and_outlives_deploys_and_its_node() {
 fn a_command_whose_input_is_cut_off_never_sees_its_end() {
     let mut cluster = Cluster::start(3);
     cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--node", "n2", &cluster.sleeper(), "--wait"]);
-    for fault in ["client", "node"] {
-        let mut command = cluster[0].command(&["run", "web", "--", "sh", "-c", "cat; echo committed"]);
+    let mut endless = cluster[0].command(&["run", "web", "--", "sh", "-c", "while echo a; do sleep 0.1; done"]);
+    let mut endless = Beside::start(endless.stdout(Stdio::piped()));
+    drop(endless.0.stdout.take());
+    assert_eq!(eventually("the command to exit", || endless.0.try_wait().unwrap()).code(), Some(141));
+    assert_eq!(cluster[0].json(&["job", "list"])[0]["cancelled"], true);
+
+    for fault in ["client", "node", "interrupt"] {
+        let mut command = cluster[0].command(&["run", "web", "--", "sh", "-c", "trap '' TERM; cat; echo committed"]);
         let mut run = Beside(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         writeln!(run.0.stdin.as_mut().unwrap(), "begin").unwrap();
         assert_eq!(BufReader::new(run.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap(), "begin");
         let id = text(&cluster[0].json(&["job", "list"])[0]["job_id"]);
         if fault == "client" {
             run.0.kill().unwrap();
+        } else if fault == "interrupt" {
+            // Ctrl-C reaches the writer of the pipe too.
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(run.0.id().cast_signed()), nix::sys::signal::SIGINT)
+                .unwrap();
+            drop(run.0.stdin.take());
         } else {
             cluster[1].crash();
             cluster[1].start();

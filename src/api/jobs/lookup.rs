@@ -73,8 +73,8 @@ pub(crate) fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
     minicbor::decode(&body.0).map_err(|_| unreadable())
 }
 
-pub(crate) fn intent_to_use(body: &JobBody) -> Result<Intent, Refusal> {
-    Intent::use_job(&revision_of(body)?).ok_or_else(unreadable)
+pub(crate) fn intent_to_use(body: &JobBody, is_repeated: bool) -> Result<Intent, Refusal> {
+    Intent::use_job(&revision_of(body)?, is_repeated).ok_or_else(unreadable)
 }
 
 fn unreadable() -> Refusal {

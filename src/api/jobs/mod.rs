@@ -114,6 +114,9 @@ pub(crate) async fn submitted(state: &ApiState, job: NewJob) -> Result<Accepted,
     if id != own {
         let existing = find(state, &id.to_string()).await?;
         check_resubmission(id, &spec_of(&existing.new.body)?, &spec)?;
+        if revision_of(&existing.new.body)?.one_off != revision_of(&body)?.one_off {
+            return Err(Refusal::conflict(format!("job `{id}` has this request's key, and another command")).into());
+        }
     }
     let subject = Subject((id == own).then(|| format!("{} {id}", spec.name)));
     let (mut command, secrets) = (command_of(&spec, &revision_of(&body)?), spec.secrets());
@@ -256,9 +259,9 @@ fn query_of(asked: &wire::Jobs) -> Result<JobQuery, Refusal> {
     })
 }
 
-/// Checks that the caller may run a job again, or send it input.
+/// Checks that the caller may send input to a job.
 pub(crate) async fn may_use(state: &ApiState, job: &Job) -> Result<(), Refusal> {
-    state.authorize(intent_to_use(&job.new.body)?).await
+    state.authorize(intent_to_use(&job.new.body, false)?).await
 }
 
 /// Checks that the caller may submit a job again.
@@ -268,7 +271,7 @@ async fn may_repeat(state: &ApiState, job: &Job) -> Result<(), Refusal> {
         let text = format!("job `{id}` had piped input, which is not stored");
         return Err(Refusal::conflict(text).hint(format!("use `narun run {name} -- COMMAND` again")));
     }
-    may_use(state, job).await?;
+    state.authorize(intent_to_use(&job.new.body, true)?).await?;
     let Some(StepOf { workflow_run: id, step }) = job.new.step else { return Ok(()) };
     match crate::workflows::lookup::find(state, &id.to_string()).await {
         Ok(run) if !approval::is_behind_approval(&run, step) => Ok(()),

@@ -260,7 +260,7 @@ async fn begin(state: &ApiState, told: &mut SplitStream<WebSocket>) -> Result<(A
         return Err(Refusal::conflict(text).hint("upgrade it to 0.14 or later"));
     }
     let intent = match &job {
-        Some(body) => intent_to_use(body)?,
+        Some(body) => intent_to_use(body, false)?,
         None => Intent::Enter(instance.service.clone()),
     };
     state.authorize(intent).await?;

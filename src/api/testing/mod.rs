@@ -87,7 +87,11 @@ pub fn own_identity() -> OwnIdentity {
 struct NoSessions;
 
 impl SessionBackend for NoSessions {
-    fn open(&self, _: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+    fn open(
+        &self,
+        _: NodeKey,
+        _: &narun_node::sessions::Question,
+    ) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
         Box::pin(async { Err(temporary!("nobody is there")) })
     }
 }

@@ -62,7 +62,8 @@ pub(crate) async fn restart(
     output.answer(&json!({ "app": app.app, "parts": parts }), || match restarted.is_empty() {
         true => format!("app `{}` has no running service\n", app.app),
         false => {
-            format!("app `{}` restarted: {}\n", app.app, super::text::quoted(restarted.iter().map(|it| &it.service)))
+            let state = if wait.wait { "restarted" } else { "is restarting" };
+            format!("app `{}` {state}: {}\n", app.app, super::text::quoted(restarted.iter().map(|it| &it.service)))
         }
     })
 }

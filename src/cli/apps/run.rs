@@ -72,6 +72,14 @@ impl Run {
         if self.command.is_empty() {
             return Err(Failure::usage("no command was given").hint(FORMS));
         }
+        if let [line] = &self.command[..]
+            && line.contains(char::is_whitespace)
+            && !line.starts_with(['/', '.'])
+        {
+            return Err(
+                Failure::usage("the command is one word with spaces").hint("for a shell, use `-- sh -c 'LINE'`")
+            );
+        }
         let input = match () {
             () if self.tty || (!self.no_tty && !self.detach && own_terminal::is_there()) => Input::Terminal,
             () if !self.detach && has_input() => Input::Pipe,
@@ -95,7 +103,7 @@ impl Run {
         let submitted = submitted.await.map_err(own_failure)?;
         match self.detach {
             true => output.answer(&submitted, || format!("{}\n", submitted.job_id)),
-            false => follow(&client, submitted.job_id, input, output).await,
+            false => follow(&client, submitted.job_id, (input, true), output).await,
         }
     }
 }

@@ -30,7 +30,9 @@ pub(crate) async fn show(client: &Client, app: &App, output: &mut Output) -> Res
         json!({ "app": app.app, "revision": app.revision, "parts": app.parts, "urls": urls, "problems": problems });
     let links: String = fields(&urls).iter().flat_map(|url| [url, "\n"]).collect();
     let gap = if urls.is_empty() { "" } else { "\n" };
-    output.answer(&value, || format!("{}\n{links}{gap}{}", text::parts(app), problems_text(&fields(&problems))))?;
+    output.answer(&value, || {
+        format!("{}\n{links}{gap}{}", text::parts(app, !problems.is_empty()), problems_text(&fields(&problems)))
+    })?;
     Ok(problems.len())
 }
 

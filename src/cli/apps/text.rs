@@ -50,9 +50,12 @@ pub(super) fn list(rows: &[Row]) -> String {
 }
 
 /// The current revision and its parts.
-pub(super) fn parts(app: &App) -> String {
+pub(super) fn parts(app: &App, has_problems: bool) -> String {
     let AppRevision { revision, tag, outcome, .. } = &app.revision;
-    let outcome = condition(outcome, failing(&app.parts));
+    let outcome = match failing(&app.parts) {
+        0 if has_problems && *outcome == AppOutcome::Healthy => "needs attention".to_owned(),
+        failing => condition(outcome, failing),
+    };
     let out = format!("App {}: revision {revision} (tag {}), {outcome}\n\n", app.app, one_line(tag));
     let part = |part: &AppPart| {
         let ready = if part.desired > 0 { format!("{}/{}", part.ready, part.desired) } else { "-".to_owned() };
@@ -63,7 +66,7 @@ pub(super) fn parts(app: &App) -> String {
 }
 
 pub(super) fn info(app: &App, history: &[AppRevision]) -> String {
-    let mut out = parts(app);
+    let mut out = parts(app, false);
     let revision = |one: &AppRevision| {
         let cause = one.like.map_or_else(|| one.cause.clone(), |like| format!("{} to {like}", one.cause));
         let commit = one.commit.as_deref().map(short_commit);

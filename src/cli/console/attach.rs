@@ -26,6 +26,9 @@ const SIGNAL_BASE: i32 = 128;
 /// The byte that Ctrl-C produces in raw mode.
 const CTRL_C: u8 = 0x03;
 
+/// How long after the end of a pipe the signal that has caused it may arrive.
+const INTERRUPT_WITHIN: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// Capacity of the queue of control messages for the program's node. Keyboard input does not use this queue.
 const TOLD_MAX: usize = 4;
 
@@ -38,6 +41,8 @@ pub(crate) struct AttachOptions {
     pub(crate) takes_input: bool,
     /// The input is a pipe that exists only once the program has started.
     pub(crate) awaits_start: bool,
+    /// The program stands for a local one: the session fails if its output is incomplete or has no reader.
+    pub(crate) is_like_local: bool,
     /// The program keeps running without this command, so the user may detach.
     pub(crate) may_leave: bool,
     /// Print the program's standard output to standard error, for example to keep JSON output clean.
@@ -183,7 +188,7 @@ async fn show(
                 }
                 let is_stdout = stream == 1 && !attach_options.all_to_stderr;
                 match between.printer.borrow_mut().print(&bytes, is_stdout, is_old) {
-                    Err(Failure::NoReader) if attach_options.awaits_end => {
+                    Err(Failure::NoReader) if attach_options.awaits_end && !attach_options.is_like_local => {
                         *reader = false;
                         // The output stream reports the program's exit.
                         let _ = between.tell.try_send(Told::NoReader { stream });
@@ -202,6 +207,15 @@ async fn show(
                             "write large output to a file, or use `narun exec`, which blocks until the output is read"
                                 .to_owned(),
                         ),
+                    });
+                }
+                JobEvent::Job { job }
+                    if is_missing && attach_options.is_like_local && job.state == JobState::Succeeded =>
+                {
+                    return Err(Failure::Said {
+                        code: EXIT_NARUN_FAILED,
+                        message: "the job succeeded, but some of its output could not be read".to_owned(),
+                        hint: Some(format!("try `narun job logs {}` later", words::short(&job.job_id))),
                     });
                 }
                 JobEvent::Job { job } if is_missing && attach_options.requires_output => {
@@ -265,6 +279,7 @@ async fn type_in(
         // The program may have been started with a different size.
         resize(to, own_terminal::size()).await;
     }
+    let mut interrupt = attach_options.awaits_start.then(|| signal(SignalKind::interrupt()).ok()).flatten();
     if attach_options.awaits_start {
         drop(between.has_started.subscribe().wait_for(|has_started| *has_started).await);
     }
@@ -299,6 +314,12 @@ async fn type_in(
                 }
                 None => {
                     keys = None;
+                    // Ctrl-C also ends the writer of a pipeline, whose output is then incomplete.
+                    if let Some(interrupt) = &mut interrupt
+                        && tokio::time::timeout(INTERRUPT_WITHIN, interrupt.recv()).await.is_ok()
+                    {
+                        continue;
+                    }
                     let _ = to.tell(&Told::Eof).await;
                 }
             },

@@ -118,7 +118,7 @@ async fn result(client: &Client, spec: &ServiceSpec, build: &Build) -> Result<Im
 async fn explain_wait(client: &Client, id: &str) -> Infallible {
     tokio::time::sleep(EXPLAINED_AFTER).await;
     if let Some(what) = client.build(id).await.ok().and_then(|build| build.job?.waits_for) {
-        note(format!("the build waits for {}", one_line(&what)));
+        note(format!("the build waits for {}; `narun job list` shows the other jobs", one_line(&what)));
     }
     std::future::pending().await
 }

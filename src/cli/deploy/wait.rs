@@ -30,7 +30,7 @@ pub(crate) struct WaitArgs {
     /// errors if an instance cannot start or keeps failing, or if --timeout (60s) expires. With `restart: never`, waits
     /// until all instances have exited, however long that takes, and fails unless all exit with code 0
     #[arg(long)]
-    wait: bool,
+    pub(crate) wait: bool,
 }
 
 /// The result of the wait, as JSON.

@@ -77,7 +77,7 @@ impl RunJob {
     pub(crate) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let has_terminal = self.options.tty && own_terminal::is_there();
         let job_id = self.options.submit(client).await.map_err(own_failure)?.job_id;
-        follow(client, job_id, if has_terminal { Input::Terminal } else { Input::None }, output).await
+        follow(client, job_id, (if has_terminal { Input::Terminal } else { Input::None }, false), output).await
     }
 }
 
@@ -89,13 +89,20 @@ pub(crate) enum Input {
     Pipe,
 }
 
-/// Stays attached to a job that this command has submitted, and returns its result.
-pub(crate) async fn follow(client: &Client, job_id: String, input: Input, output: &mut Output) -> Result<(), Failure> {
+/// Stays attached to a job that this command has submitted, and returns its result. With `is_like_local`, the job
+/// is cancelled if its output has no reader.
+pub(crate) async fn follow(
+    client: &Client,
+    job_id: String,
+    (input, is_like_local): (Input, bool),
+    output: &mut Output,
+) -> Result<(), Failure> {
     let has_terminal = input == Input::Terminal;
     let attach_options = AttachOptions {
         has_terminal,
         takes_input: input != Input::None,
         awaits_start: input == Input::Pipe,
+        is_like_local,
         may_leave: has_terminal,
         all_to_stderr: output.json,
         begins_old: false,
@@ -139,6 +146,10 @@ pub(crate) async fn follow(client: &Client, job_id: String, input: Input, output
             has_left(&job_id);
             Ok(())
         }
+        Err(Failure::NoReader) if is_like_local => {
+            client.cancel_job(&job_id).await.map_err(|error| left(&job_id, &error.to_string()))?;
+            Err(Failure::Ended(attach::exit_code(None, Some(libc::SIGPIPE))))
+        }
         Err(Failure::Said { code: 1, message, .. }) => Err(left(&job_id, &message)),
         Err(other) => Err(other),
     }
@@ -159,7 +170,11 @@ impl Attach {
         let tail = has_terminal.then_some(TERMINAL_TAIL);
         let wanted = JobEvents { follow: true, tail, ..JobEvents::default() };
         let line = client.attach(&job.job_id, &wanted).await.map_err(|error| own_failure(error.into()))?;
-        match attach::stay_attached(line, attach_options).await.map_err(own_failure)? {
+        let detached = |failure| match failure {
+            Failure::Said { code: 1, message, .. } => left(&job.job_id, &message),
+            other => other,
+        };
+        match attach::stay_attached(line, attach_options).await.map_err(detached)? {
             End::Job(job) => result(&job),
             End::Command(code, signal) => of_program(code, signal),
             End::Left | End::Interrupted => {
@@ -228,6 +243,10 @@ fn result(job: &Job) -> Result<(), Failure> {
         (JobState::TimedOut, ..) => EXIT_TIMED_OUT,
         _ => EXIT_NARUN_FAILED,
     };
-    let message = format!("job {} ended: {}", words::short(&job.job_id), outcome(job));
-    Err(Failure::Said { code, message, hint: None })
+    let id = words::short(&job.job_id);
+    let hint = format!(
+        "it may still be running on a node that is out of reach; see `narun job info {id}` before you repeat it"
+    );
+    let message = format!("job {id} ended: {}", outcome(job));
+    Err(Failure::Said { code, message, hint: (job.state == JobState::Lost).then_some(hint) })
 }

@@ -13,7 +13,7 @@ use super::Protocol;
 
 /// Maximum number of streams on one connection: all the slots below in both directions, plus a few that are closing. An
 /// unread stream uses up to 256 KiB (yamux).
-pub const STREAMS_PER_CONNECTION_MAX: usize = 520;
+pub const STREAMS_PER_CONNECTION_MAX: usize = 1_032;
 
 /// Maximum number of streams of `protocol` that a member may have open on this node.
 pub(super) const fn slots_of(protocol: Protocol) -> usize {
@@ -36,6 +36,8 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         Protocol::Volumes => 4,
         // One per user who is attached to a terminal or waiting for a job.
         Protocol::Sessions => 64,
+        // One per connection of `narun forward`: the pools of a few users.
+        Protocol::Forward => 256,
         // Kept open for reuse: entries, snapshots and requests (`ledger::raft::streams`).
         Protocol::Ledger => 32,
         // The streams of all members that reach this one through the same relay.
@@ -130,9 +132,11 @@ mod tests {
 
     #[test]
     fn a_connection_carries_all_slots_both_ways() {
-        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Relay, Sessions, Stores, Usage, Volumes};
+        use Protocol::{
+            Blobs, Forward, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Relay, Sessions, Stores, Usage, Volumes,
+        };
         let all: usize =
-            [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger, Volumes, Relay]
+            [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Forward, Ledger, Volumes, Relay]
                 .into_iter()
                 .map(slots_of)
                 .sum();

@@ -220,7 +220,7 @@ impl Engine {
         };
         for node in nodes.iter().filter(|node| node.status == NodeStatus::Down) {
             let text = Reason::OutOfReach { since: node.since.to_string() }.to_string();
-            let hint = "check that the host is up and reachable; run `narun start` there to resume the node";
+            let hint = "check that the host is up and reachable; `systemctl start narun` or `narun start` there resumes the node";
             tell(&node.name, ProblemCode::OutOfReach, text, hint);
         }
         for (name, code, text, hint) in self.cluster.link_problems() {

@@ -123,8 +123,8 @@ pub enum Typed {
 
 /// Connects to the session server of any node.
 pub trait SessionBackend: Send + Sync + 'static {
-    /// Opens a stream to this node or another.
-    fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>>;
+    /// Opens a stream for a question, to this node or another.
+    fn open(&self, node: NodeKey, question: &Question) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>>;
 }
 
 /// The client side of a session.
@@ -140,7 +140,7 @@ pub struct Keys(WriteHalf<Box<dyn Duplex>>);
 impl Session {
     /// Opens a session on a node.
     pub async fn ask(backend: &dyn SessionBackend, node: NodeKey, question: &Question) -> Result<Self, ShellError> {
-        let mut stream = backend.open(node).await?;
+        let mut stream = backend.open(node, question).await?;
         peers::send(stream.as_mut(), question).await?;
         let (reading, writing) = tokio::io::split(stream);
         Ok(Self { answers: answers(reading), keys: Keys(writing) })

@@ -24,7 +24,7 @@ pub(crate) struct Evidence {
 
 impl Evidence {
     pub(crate) fn launched(&mut self, plan: &LaunchPlan) {
-        if !plan.instead.is_empty() {
+        if !plan.instead.is_empty() && narun_core::ids::job_digits(&plan.instance.service).is_none() {
             self.commands.push((plan.instance.service.clone(), mark_in(&plan.args), plan.launch_hash));
         }
     }

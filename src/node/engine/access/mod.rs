@@ -46,7 +46,7 @@ pub enum Intent {
     /// Run this job again, or send input to it.
     UseJob(Box<ServiceSpec>),
     /// The same for a job of `narun run`, which has the secrets and the connections of its service.
-    UseOneOff(Box<ServiceSpec>),
+    UseOneOff { spec: Box<ServiceSpec>, is_repeated: bool },
     /// Run a command beside an instance of this service.
     Enter(ServiceName),
     /// Read or write the files of this volume or of its snapshots.
@@ -56,10 +56,10 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// The intent to use a job. `None` if this version cannot read it.
-    pub fn use_job(revision: &Revision) -> Option<Self> {
+    /// The intent to use a job, or to run it again. `None` if this version cannot read it.
+    pub fn use_job(revision: &Revision, is_repeated: bool) -> Option<Self> {
         let spec = Box::new(ServiceSpec::from_stored(&revision.spec).ok()?);
-        Some(if revision.one_off.is_some() { Self::UseOneOff(spec) } else { Self::UseJob(spec) })
+        Some(if revision.one_off.is_some() { Self::UseOneOff { spec, is_repeated } } else { Self::UseJob(spec) })
     }
 }
 

@@ -69,7 +69,15 @@ impl ClusterState {
 
     /// The last healthy revision of a part, while a later one is not healthy. Its routes stay in force.
     pub(crate) fn revision_in_force(&self, name: &ServiceName) -> Option<Rev> {
-        let of = self.apps.part_of(name).filter(|_| self.services.get(name).is_some_and(Service::wants_instances))?;
+        self.services
+            .get(name)
+            .filter(|service| service.wants_instances())
+            .and_then(|_| self.last_healthy_of_part(name))
+    }
+
+    /// The same for any part, also a schedule.
+    pub(crate) fn last_healthy_of_part(&self, name: &ServiceName) -> Option<Rev> {
+        let of = self.apps.part_of(name)?;
         let app = self.apps.get(&of.app)?;
         let healthy = Some(&app.current).filter(|current| current.is_completed).or_else(|| app.healthy().next())?;
         self.revision_for(healthy.revision.part(name).filter(|part| part.stamp != of.stamp)?)

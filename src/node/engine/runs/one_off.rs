@@ -1,6 +1,6 @@
 //! Prepares the job of `narun run`: a command with the program and the settings of a service. Pure.
 //!
-//! The job is a copy of the service's current revision in the ledger, so no later deploy affects it.
+//! The job is a copy of a revision of the service in the ledger, so no later deploy affects it.
 
 use narun_core::feature::Feature;
 use narun_core::ids::{NodeName, ServiceName};
@@ -10,11 +10,13 @@ use narun_spec::{NamedPlace, OneOffOptions, Place, Placement};
 
 use super::submission::for_ledger;
 use crate::ClusterState;
+use crate::apps::view::AppOutcome;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::services::Service;
 use crate::services::draft::Draft;
+use crate::services::{Rev, Service};
+use crate::view::RevisionHealth;
 
 /// A request for such a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +43,11 @@ pub(crate) fn prepare_one_off(cluster: &ClusterState, new: NewOneOff, out: &mut 
     if what.takes_input && options.terminal.is_some() {
         return Err(Refusal::invalid("a job has either a terminal or piped input"));
     }
-    let current = &service.current;
-    let spec = current.spec.one_off(options, cluster.place_of_one_off(service, node)?).map_err(Refusal::invalid)?;
+    let current = cluster.revision_for_one_off(service);
+    let spec = current
+        .spec
+        .one_off(options, cluster.place_of_one_off(&Service { current: current.clone(), ..service.clone() }, node)?)
+        .map_err(Refusal::invalid)?;
     let Revision { images, secrets, app, team, chooses_order, .. } = current.revision.clone();
     let draft = Draft { secrets, cause: "run", ..Draft::of_job(images, current.files.clone()) };
     let one_off = Some(Box::new(what));
@@ -51,6 +56,21 @@ pub(crate) fn prepare_one_off(cluster: &ClusterState, new: NewOneOff, out: &mut 
 }
 
 impl ClusterState {
+    /// The current revision or, during a rollout, the last healthy one. The new one may be undone in a moment, and its
+    /// migration may not have run.
+    pub(crate) fn revision_for_one_off(&self, service: &Service) -> Rev {
+        let (current, outcomes) = (&service.current, self.outcomes(service));
+        let earlier = match self.app_of(&service.name).and_then(|of| self.apps.view.all.get(&of.app)) {
+            Some(app) if app.current.outcome == AppOutcome::RollingOut => self.last_healthy_of_part(&service.name),
+            None if service.wants_instances() && outcomes.health(current) == Some(RevisionHealth::Pending) => {
+                let mut own = service.kept().filter(|rev| rev.revision.origin == current.revision.origin);
+                own.find(|rev| outcomes.health(rev) == Some(RevisionHealth::Healthy)).cloned()
+            }
+            _ => None,
+        };
+        earlier.unwrap_or_else(|| current.clone())
+    }
+
     /// The job is bound to one node if the service names its nodes or mounts their files. A node with an instance is
     /// preferred.
     fn place_of_one_off(&self, service: &Service, asked: Option<NodeName>) -> Result<Placement, Refusal> {

@@ -170,7 +170,8 @@ impl Rollouts {
             let has_run = self.commands.iter().any(|(of, _)| *of == mark);
             // An edit can give a part a command of its own, for which the other parts do not wait.
             let is_awaited = |other: &Run| other.service() == service || history.was_always_plain(other.service());
-            let mut commands = runs.0.values().filter(|other| !other.plan.instead.is_empty());
+            let is_job = |other: &Run| narun_core::ids::job_digits(other.service()).is_some();
+            let mut commands = runs.0.values().filter(|other| !other.plan.instead.is_empty() && !is_job(other));
             // A command with other values belongs to another revision of the same code.
             let has_values = |other: &Run| {
                 let differs = |own: &GivenSecret| {

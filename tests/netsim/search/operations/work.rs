@@ -145,7 +145,8 @@ pub(super) async fn submit_job(mut user: User) -> Option<()> {
 }
 
 pub(super) async fn run_one_off(mut user: User) -> Option<()> {
-    let (service, what) = (user.any_service()?, OneOff { command: vec!["sh".to_owned()], takes_input: false });
+    let command = ["ends", "0", user.pick(&["500", "15000", "60000"])].map(str::to_owned).to_vec();
+    let (service, what) = (user.any_service()?, OneOff { command, takes_input: false });
     let options = OneOffOptions { timeout_seconds: 20, ..OneOffOptions::default() };
     let request = Request::PrepareOneOff(Box::new(NewOneOff { service, what, options, node: None }));
     let Response::JobPrepared(job) = user.send(request).await? else { return None };

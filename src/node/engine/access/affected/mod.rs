@@ -184,13 +184,19 @@ impl List<'_> {
                 self.items.push(Affected::Action(Action::ProgramExec));
                 self.document(DocKind::Service(new.service.clone()));
                 self.service(&new.service, None);
-                let spec = cluster.services.get(&new.service).map(|service| &service.current.spec);
-                let demand = spec.map(|spec| Demand { is_job: true, instances: 1, ..cluster.demand_of(spec) });
-                self.items.extend(demand.map(Affected::Memory));
+                if let Some(rev) = cluster.services.get(&new.service).map(|it| cluster.revision_for_one_off(it)) {
+                    self.program(Object::new("service", &new.service), None, &rev.spec);
+                    self.items.push(Affected::Memory(Demand { is_job: true, instances: 1, ..cluster.demand_of(&rev.spec) }));
+                }
             }
-            Request::Authorize(Intent::UseOneOff(spec)) => {
+            Request::Authorize(Intent::UseOneOff { spec, is_repeated }) => {
                 self.items.push(Affected::Action(Action::ProgramExec));
                 self.program(Object::new("program of", &spec.name), None, spec);
+                // The service may have lost a secret or a connection since.
+                if *is_repeated {
+                    self.references(spec, &[]);
+                    self.items.push(Affected::Memory(cluster.demand_of(spec)));
+                }
             }
             Request::Authorize(Intent::Enter(service)) => {
                 self.document(DocKind::Service(service.clone()));
