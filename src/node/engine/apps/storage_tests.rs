@@ -107,6 +107,19 @@ fn more_instances_keep_the_data_of_the_first_but_get_no_volumes_without_any() {
 }
 
 #[test]
+fn scaling_an_image_with_data_needs_no_second_pre_deploy() {
+    let mut hosts = Hosts::new();
+    hosts.started(DB);
+    hosts.write();
+    hosts.started("services: {db: {image: 'db:1', preDeploy: [migrate]}}");
+    let (node, service) = (&mut hosts.0[0].node, name("shop-db"));
+    node.engine.cluster.pre_deploys.pretend_done(&node.engine.cluster.services.get(&service).unwrap().current);
+    node.request(Request::Scale { service: service.clone(), node: None, replicas: 2 }).unwrap();
+    let cluster = &node.engine.cluster;
+    assert!(cluster.is_pre_deployed(cluster.services.get(&service).unwrap()));
+}
+
+#[test]
 fn an_image_with_another_volume_is_refused_only_if_data_would_be_left_behind() {
     let mut hosts = Hosts::new();
     hosts.started(DB);

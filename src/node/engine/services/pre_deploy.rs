@@ -307,16 +307,21 @@ impl ClusterState {
     }
 
     /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
-    /// command has succeeded, and that of the healthy revision that a rollback returns to.
+    /// command has succeeded, that of the healthy revision that a rollback returns to, and its own if it repeats either.
     pub(crate) fn newly_pre_deployed(&self, service: &Service, spec: &ServiceSpec, draft: &Draft) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
             Some(rev.id.number) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
         };
         let current = Some(&service.current).filter(|_| draft.cause == REBUILD || self.is_pre_deployed(service));
         let target = service.history.iter().find(is_target).filter(|rev| !rev.spec.pre_deploy.is_empty());
-        // The rollback may have other values than its target.
-        let own = target.map(|rev| self.revision(spec, draft.clone(), None).content_hash(spec, &rev.files));
-        let own = own.filter(|own| target.is_some_and(|rev| rev.content_hash != *own));
+        // A rollback may have other values than its target, and scaling may declare the volumes of an image.
+        let repeated = target.or(current.filter(|rev| draft.cause == "scale" && !rev.spec.pre_deploy.is_empty()));
+        let own = repeated.and_then(|rev| {
+            let mut spec = spec.clone();
+            self.declare_image_volumes(&mut spec);
+            let own = self.revision(&spec, draft.clone(), None).content_hash(&spec, &rev.files);
+            (own != rev.content_hash).then_some(own)
+        });
         let done = current.into_iter().chain(target);
         done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).chain(own).collect()
     }

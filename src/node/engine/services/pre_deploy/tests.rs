@@ -8,6 +8,15 @@ use crate::solo_cluster::{SoloCluster, name};
 
 const WEB: &str = "{name: web, tag: v1, args: [a], preDeploy: [./app, migrate]}";
 
+impl PreDeploys {
+    /// Records that the command of a revision has succeeded, for a node without a ledger.
+    pub(crate) fn pretend_done(&mut self, rev: &Rev) {
+        let (request, state) = (request(rev), State::Done);
+        let done = TrackedPreDeploy { request, state, missing: None, question: None, due: None };
+        self.known.insert(rev.spec.name.clone(), done);
+    }
+}
+
 /// The commands and programs started since the last call.
 fn started(cluster: &mut SoloCluster) -> Vec<(Vec<String>, narun_core::ids::RunId)> {
     cluster.launched.drain(..).map(|plan| (plan.instead, plan.run)).collect()
