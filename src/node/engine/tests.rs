@@ -686,6 +686,21 @@ fn one_more_blob_republishes_one_part_of_many_holdings_unless_a_member_is_older(
 }
 
 #[test]
+fn holdings_of_an_earlier_boot_are_withdrawn_when_a_member_returns_them() {
+    let (mut a, mut b) = two_nodes();
+    let blob = |number: u32| BlobHash::of(&number.to_be_bytes());
+    (0..300).for_each(|number| a.input(Input::Blob(BlobEvent::Stored(blob(number), 1))));
+    exchange(&mut a, &mut b);
+    assert_eq!(b.engine.view().copies.of(&blob(0)).len(), 1);
+
+    a.stored.retain(|(table, _), _| *table != Table::Roster);
+    let mut a = Node::start(1, None, a.stored, 1000);
+    b.input(Input::Network(NetworkEvent::Connected(a.engine.cluster.me)));
+    connect(&mut a, &mut b);
+    assert_eq!(b.engine.view().copies.of(&blob(0)).len(), 0);
+}
+
+#[test]
 fn histories_and_tombstones_end_when_all_have_agreed_for_long() {
     let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
     let mut node = Node::founder();

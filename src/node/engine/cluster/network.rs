@@ -301,6 +301,8 @@ impl Engine {
             Taken::New(record) if record.node == self.cluster.me => {
                 // An earlier boot wrote this record and lost it. Applying it makes this boot publish the current state.
                 self.hear_own_boot(record.stamp.boot, true, out);
+                // Holdings are otherwise published only where the store has changed.
+                self.dirty.copies = true;
                 self.record_known(&record);
             }
             Taken::New(record) => {

@@ -77,9 +77,9 @@ impl Data {
             let Some((rows, installation)) = found else { continue };
             let (key, copy) = (key(run, release, given), (run.host, installation));
             let (before, mut copies) = (self.stores.remove(&key), Vec::new());
-            let same = before.as_ref().filter(|store| store.copies.last() == Some(&copy));
-            let known_to = same.map(|store| store.known_to.clone()).unwrap_or_default();
             let is_new = rows.is_empty() && installation == 0;
+            let is_same = |store: &&Store| store.copies.last() == Some(&copy) && (store.volume == given.id || !is_new);
+            let known_to = before.as_ref().filter(is_same).map(|store| store.known_to.clone()).unwrap_or_default();
             let unknown =
                 before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
             let split =
