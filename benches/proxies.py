@@ -1,10 +1,12 @@
 """The configurations of the backend and of the other proxies.
 
-Each proxy keeps its connections to the backend, sets X-Forwarded-For, uses all CPUs, and writes no access log.
+Each proxy keeps its connections to the backend, sets X-Forwarded-For, and uses all CPUs. It writes no access log unless
+that is requested.
 """
 
 import json
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 HTTP, HTTPS, BACKEND = 9080, 9443, 9000
@@ -30,12 +32,14 @@ exec {shutil.which("nginx")} -e stderr -p . -c "$NARUN_RUN_ID.conf"
 """
 
 
-def nginx(folder: Path, pem: Path) -> list[str]:
+def nginx(folder: Path, pem: Path, has_log: bool = False) -> list[str]:
+    # As in narun, the lines are written in batches.
+    log = "access.log combined buffer=64k flush=1s" if has_log else "off"
     (folder / "nginx.conf").write_text(f"""
 daemon off; pid nginx.pid; worker_processes auto;
 events {{ worker_connections {CONNECTIONS_MAX}; }}
 http {{
-  access_log off; keepalive_requests 100000000; {NGINX_TEMP}
+  access_log {log}; keepalive_requests 100000000; {NGINX_TEMP}
   upstream backend {{ server 127.0.0.1:{BACKEND}; keepalive 256; keepalive_requests 100000000; }}
   server {{
     listen 127.0.0.1:{HTTP}; listen 127.0.0.1:{HTTPS} ssl http2;
@@ -82,4 +86,4 @@ def caddy(folder: Path, pem: Path) -> list[str]:
     return ["caddy", "run", "--config", str(folder / "caddy.json")]
 
 
-ALL = {"nginx": nginx, "HAProxy": haproxy, "Caddy": caddy}
+ALL: dict[str, Callable[[Path, Path], list[str]]] = {"nginx": nginx, "HAProxy": haproxy, "Caddy": caddy}

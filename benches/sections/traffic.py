@@ -42,9 +42,9 @@ def cpu_per_request(pids: list[int], scheme: str, ports: dict[str, int], path: s
     return statistics.median(rounds)
 
 
-def measure_cpu(who: str, pids: list[int], ports: dict[str, int]) -> None:
+def measure_cpu(who: str, pids: list[int], ports: dict[str, int], key: str = "traffic") -> None:
     for scheme in LOADS:
-        record(f"traffic.{scheme}", cpu_per_request(pids, scheme, ports), "s", who)
+        record(f"{key}.{scheme}", cpu_per_request(pids, scheme, ports), "s", who)
 
 
 def measure_memory(who: str, pids: list[int], ports: dict[str, int]) -> None:
@@ -68,6 +68,17 @@ def narun(near: Node, far: Node) -> None:
     measure_cpu("narun", proxy_pids(near), OWN_PORTS)
     record("traffic.far", cpu_per_request(proxy_pids(near) + proxy_pids(far), "http", OWN_PORTS, "/far"), "s")
     measure_memory("narun", proxy_pids(near), OWN_PORTS)
+    measure_cpu("narun", [*proxy_pids(near), near.keeper()], OWN_PORTS, "traffic.logged")
+    near.cli("settings", "set", "ingress.access-log", "off")
+    # The setting reaches the proxy within milliseconds.
+    time.sleep(1)
+    measure_cpu("narun", proxy_pids(near), OWN_PORTS, "traffic.unlogged")
+
+
+def nginx_with_log() -> None:
+    with background(*network.on(0), *proxies.nginx(Path.cwd(), PEM, has_log=True)) as proxy:
+        wait_for_response(OTHER_PORTS)
+        measure_cpu("nginx", family(proxy.pid), OTHER_PORTS, "traffic.logged")
 
 
 def other(who: str) -> None:
@@ -77,6 +88,7 @@ def other(who: str) -> None:
         wait_for_response(OTHER_PORTS)
         measure_cpu(who, family(proxy.pid), OTHER_PORTS)
         if who == "nginx":
+            measure_cpu(who, family(proxy.pid), OTHER_PORTS, "traffic.unlogged")
             measure_memory(who, family(proxy.pid), OTHER_PORTS)
 
 
@@ -101,7 +113,7 @@ def main() -> None:
     cluster.first.options |= {f"--ingress-{scheme}": f"127.0.0.1:{port}" for scheme, port in OWN_PORTS.items()}
     with cluster:
         deploy(cluster.first)
-        run_parts(partial(narun, *cluster.nodes), *(partial(other, who) for who in proxies.ALL))
+        run_parts(partial(narun, *cluster.nodes), nginx_with_log, *(partial(other, who) for who in proxies.ALL))
 
 
 if __name__ == "__main__":

@@ -101,6 +101,9 @@ pub struct Table {
     /// A text that all proxies of this cluster have, so that a node can tell whether a host name leads to one of them.
     #[cbor(n(8), default)]
     pub proof: String,
+    /// Whether requests are left out of the access log.
+    #[cbor(n(9), default)]
+    pub omits_access_log: bool,
 }
 
 impl Table {

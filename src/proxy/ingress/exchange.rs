@@ -35,7 +35,7 @@ pub(super) struct Exchange {
     /// `None` for a route without options.
     pub(super) applied: Option<Box<Applied>>,
     status: Option<u16>,
-    /// `None` for health checks.
+    /// `None` for health checks, and without an access log.
     line: Option<Line>,
     counters: Option<Arc<Counters>>,
 }
@@ -66,9 +66,9 @@ impl Exchange {
         head: &Parts,
         client: &HeaderValue,
         host: Option<&HeaderValue>,
-        route: Option<(&Route, &Arc<Counters>)>,
+        route: Option<&Route>,
     ) {
-        let service = route.and_then(|(route, _)| route.service.as_ref());
+        let service = route.and_then(|route| route.service.as_ref());
         let mut path = head.uri.path();
         if route.is_some() && service.is_none() {
             // The API's paths contain names that not every reader of the log may see.
@@ -79,7 +79,11 @@ impl Exchange {
             .text("method", head.method.as_str())
             .text("host", host.map_or(&b"-"[..], HeaderValue::as_bytes))
             .text("path", path);
-        self.counters = route.map(|(_, counters)| counters.clone());
+    }
+
+    /// Makes the request count for a route.
+    pub(super) fn count_in(&mut self, counters: Option<&Arc<Counters>>) {
+        self.counters = counters.cloned();
     }
 
     pub(super) fn count_response(&mut self, status: StatusCode) {

@@ -129,7 +129,10 @@ fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Res
     let decision = request::decide(&context, head, body_len);
     let route = decision.route.map(|index| (&table.routes[index], &snapshot.counters[index]));
     if !matches!(decision.verdict, Ok(RequestDecision::Health | RequestDecision::Ping)) {
-        exchange.describe(head, &origin.client, decision.host.as_ref(), route);
+        exchange.count_in(route.map(|(_, counters)| counters));
+        if !table.omits_access_log {
+            exchange.describe(head, &origin.client, decision.host.as_ref(), route.map(|(route, _)| route));
+        }
     }
     if let Some(((route, _), options)) = route.zip(decision.route.and_then(|index| snapshot.options[index].clone())) {
         exchange.applied = Some(Box::new(Applied::new(options, route.service.as_ref(), head, &origin)));

@@ -27,6 +27,22 @@ async fn both_connections_are_reused_and_requests_are_logged_and_counted() {
 }
 
 #[tokio::test]
+async fn without_the_access_log_requests_are_only_counted() {
+    let mut proxy = Proxy::start().await;
+    proxy.edit(|table| table.omits_access_log = true).await;
+    let mut client = proxy.client("GET /first HTTP/1.1\r\nHost: a.test\r\n\r\n").await;
+    let mut instance = proxy.accept().await;
+    instance.serve().await;
+    client.ok().await;
+    proxy.edit(|table| table.omits_access_log = false).await;
+    client.send(GET).await;
+    instance.serve().await;
+    client.ok().await;
+    assert!(!proxy.logged("instance=web-0\n").await.contains("/first"));
+    assert_eq!(proxy.statistics().await.responses, [0, 2, 0, 0, 0]);
+}
+
+#[tokio::test]
 async fn bodies_stream_in_both_directions_at_once() {
     let proxy = Proxy::start().await;
     let mut client = proxy.client(CHUNKED_POST).await;

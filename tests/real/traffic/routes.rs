@@ -86,6 +86,28 @@ fn the_api_has_a_route_and_a_scoped_token_sees_only_its_own_traffic() {
 }
 
 #[test]
+fn a_setting_turns_the_access_log_off_and_on() {
+    let (cluster, ingresses) = cluster(1, 1);
+    deploy_backend(&cluster, "web", "routes: [{host: a.test, tls: off}]").done();
+    let log_has = |path: &str| cluster[0].messages(&["web", "--access"]).iter().any(|line| line.contains(path));
+    let logged = |path: &str| {
+        ingresses[0].responds("a.test", path, 200);
+        log_has(path).then_some(())
+    };
+    eventually("a line", || logged("/before"));
+
+    cluster[0].ok(&["settings", "set", "ingress.access-log", "off"]);
+    // The proxy gets the setting no later than this route.
+    deploy_backend(&cluster, "other", "routes: [{host: b.test, tls: off}]").done();
+    ingresses[0].responds("b.test", "/", 200);
+    assert_eq!(ingresses[0].get("a.test", "/unlogged").status, 200);
+
+    cluster[0].ok(&["settings", "unset", "ingress.access-log"]);
+    eventually("a line", || logged("/after"));
+    assert!(!log_has("/unlogged"));
+}
+
+#[test]
 fn a_redirect_loop_is_a_problem_until_its_target_has_a_route() {
     let (cluster, _ingress) = cluster(1, 1);
     let routes = "routes: [{host: a.test, redirect: a.test/app, tls: off}, {host: '*.b.test', tls: off}]";

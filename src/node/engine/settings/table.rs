@@ -89,8 +89,10 @@ settings! {
         "How often metrics are exported by OTLP";
     UpgradeKeys "upgrade.keys" Cluster Text(crate::upgrades::check_keys), Unset,
         "The minisign public keys, separated by commas, whose signatures `narun upgrade` accepts";
-        ImageMirrors "images.mirrors" Node Text(super::mirrors::check), Unset,
+    ImageMirrors "images.mirrors" Node Text(super::mirrors::check), Unset,
         "Where images are pulled from first, as `docker.io=mirror.example.com,ghcr.io=cache.example.com/ghcr`";
+    AccessLog "ingress.access-log" Node Flag, Fixed("true"),
+        "Whether the proxy logs each request";
 // Further settings go above this line.
 }
 

@@ -34,6 +34,7 @@ use crate::components::Component;
 use crate::effect::{Effect, ProxyControl};
 use crate::instances::drain::NodeDrain;
 use crate::out::Out;
+use crate::settings::Setting;
 
 /// The longest delay before a crashed proxy is restarted. Clients are waiting in the sockets' queues.
 const RESTARTED_WITHIN: Duration = Duration::from_millis(500);
@@ -458,7 +459,8 @@ impl Proxies {
 impl ClusterState {
     /// The proxy's table. It lists every draining run, also one whose service or route is gone.
     fn table_with_drains(&self) -> Table {
-        let mut table = Table { ingress: self.config.proxy.ingress.clone(), ..self.proxy_table() };
+        let omits_access_log = !self.settings.view().own.flag(Setting::AccessLog);
+        let mut table = Table { ingress: self.config.proxy.ingress.clone(), omits_access_log, ..self.proxy_table() };
         for (instance, run, _) in self.instances.draining() {
             let backends = &mut table.services.entry(instance.service.clone()).or_default().backends;
             if !backends.iter().any(|backend| backend.run == run) {
