@@ -152,7 +152,8 @@ pub(crate) fn clean_up(plan: &LaunchPlan) {
     let given = Some(&given).filter(|given| is_temporary(&plan.work_dir) && given.exists());
     let own = [&plan.work_dir, &plan.log_dir].into_iter().filter(|folder| is_temporary(folder));
     for folder in own.chain(given) {
-        match remove(folder) {
+        // Most jobs leave their directory empty.
+        match std::fs::remove_dir(folder).or_else(|_| remove(folder)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(folder = %folder.display(), %error, "cannot remove a directory");
             }

@@ -12,6 +12,9 @@ use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Mutex;
+
+use zstd::bulk::Compressor;
 
 use narun_core::ids::RunId;
 
@@ -58,7 +61,7 @@ impl Block {
             ControlFlow::Continue(())
         })?;
         let Some(end) = end else { return Ok(None) };
-        Ok(Some(Self { first_line, end, compressed: zstd::bulk::compress(&frames, LEVEL)? }))
+        Ok(Some(Self { first_line, end, compressed: compress(&frames)? }))
     }
 
     /// A block without output, which records that everything before `end` is missing.
@@ -103,6 +106,20 @@ impl Block {
             return Ok(None);
         }
         Ok(minicbor::decode(&body).ok().map(|block| (block, start + len as u64)))
+    }
+}
+
+/// Creating a compressor takes longer than compressing the log of a short job, so small blocks share one.
+fn compress(frames: &[u8]) -> io::Result<Vec<u8>> {
+    /// The memory of a compressor grows with its input, and the shared one is never freed.
+    const SMALL_LEN_MAX: usize = 4 << 10;
+    static SHARED: Mutex<Option<Compressor<'static>>> = Mutex::new(None);
+    match SHARED.try_lock().ok().filter(|_| frames.len() <= SMALL_LEN_MAX) {
+        Some(mut shared) => match &mut *shared {
+            Some(compressor) => compressor.compress(frames),
+            None => shared.insert(Compressor::new(LEVEL)?).compress(frames),
+        },
+        None => zstd::bulk::compress(frames, LEVEL),
     }
 }
 

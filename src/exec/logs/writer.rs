@@ -80,9 +80,11 @@ impl LogWriter {
     }
 
     fn open_end(&mut self) -> io::Result<()> {
-        let firsts = match segments(&self.dir) {
-            Ok(firsts) if !firsts.is_empty() => firsts,
-            _ => {
+        // Every job has a new log, which needs no listing.
+        let firsts = match DirBuilder::new().mode(0o700).create(&self.dir) {
+            Ok(()) => Vec::new(),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => segments(&self.dir)?,
+            Err(_) => {
                 DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
                 segments(&self.dir)?
             }
@@ -402,7 +404,7 @@ mod tests {
         writer.append(RUN, Stream::Stdout, b"lost\n");
         fs::remove_file(&path).unwrap();
         writer.append(RUN, Stream::Stdout, b"after\n");
-        assert_eq!(texts(&path), ["5 bytes of output lost: file exists", "after"]);
+        assert_eq!(texts(&path), ["5 bytes of output lost: not a directory", "after"]);
     }
 
     fn texts(dir: &Path) -> Vec<String> {
