@@ -246,7 +246,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs a workflow step or the proxy, if that is the command. They skip clap to start faster.
+/// Runs a workflow step, the proxy or a keeper's spawner, if that is the command. They skip clap to start faster.
 #[cfg(node)]
 fn run_helper(words: &[std::ffi::OsString]) -> Option<ExitCode> {
     match words {
@@ -256,6 +256,7 @@ fn run_helper(words: &[std::ffi::OsString]) -> Option<ExitCode> {
         [_, command, key, socket] if command == narun_core::traffic::PROXY_COMMAND => {
             Some(narun_proxy::main(&key.to_string_lossy(), socket.as_ref()))
         }
+        [_, command] if command == narun_exec::keeper::SPAWNER_COMMAND => Some(narun_exec::keeper::run_spawner()),
         _ => None,
     }
 }

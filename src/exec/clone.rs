@@ -36,7 +36,10 @@ unsafe fn clone3(flags: CloneFlags, group: Option<BorrowedFd<'_>>) -> nix::Resul
     // SAFETY: `clone_args` contains only integers, for which zero means "none".
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.flags = u64::from(flags.bits().unsigned_abs());
-    args.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
+    // A sibling inherits this process's exit signal, and the kernel refuses another.
+    if !flags.contains(CloneFlags::CLONE_PARENT) {
+        args.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
+    }
     if let Some(group) = group {
         args.flags |= INTO_CGROUP;
         args.cgroup = u64::from(group.as_raw_fd().unsigned_abs());

@@ -1,8 +1,7 @@
 //! Releases the memory that a fork has copied. Shell.
 //!
-//! An init starts as a copy of the keeper and runs as long as its instance. As the keeper modifies its own pages, each
-//! init would retain the old ones: about 200 KiB, which include the environments of other instances. The init releases
-//! them with MADV_DONTNEED (madvise(2)). Code pages are shared anyway.
+//! An init runs as long as its instance, and starts with the heap of a launch, which includes the instance's
+//! environment. It releases that with MADV_DONTNEED (madvise(2)). Code pages are shared anyway.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
 //! The launch sequence: all steps between fork and exec. Shell.
 //!
 //! [`run_order`] runs in the keeper's child and defines the sequence; nothing else prepares an instance's process. The
-//! keeper is single-threaded, so its child may allocate freely. Every step has its own error, which is sent to the
+//! child is forked by the keeper's spawner, which is single-threaded, so it may allocate freely. Every step has its own error, which is sent to the
 //! keeper on the report socket. Exec closes that socket, which tells the keeper that the program is running.
 //!
 //! Where possible, the child [borrows](super::borrow) the keeper's memory and only [tries](try_order) the sequence. It
@@ -39,7 +39,7 @@ use crate::ignored::Ignored;
 use crate::network::NetworkHandle;
 use crate::program::{self, Binary, Invocation, Program};
 use crate::sandbox::capabilities::{self, CapabilityError};
-use crate::sandbox::cgroupfs::{self, CgroupfsError};
+use crate::sandbox::cgroupfs;
 use crate::sandbox::files::{self, FilesError};
 use crate::sandbox::identity::{self, IdentityError};
 use crate::sandbox::landlock::{self, LandlockError};
@@ -103,7 +103,7 @@ pub(crate) struct Start<'a> {
     /// The keeper's open file limit from before it raised the limit.
     pub(crate) open_files: (rlim_t, rlim_t),
     /// For a program that could leave its cgroup: the mount namespace that prevents this, or why it is unavailable.
-    pub(crate) closed_groups: Option<&'a Result<BorrowedFd<'a>, CgroupfsError>>,
+    pub(crate) closed_groups: Option<&'a Result<BorrowedFd<'a>, String>>,
     /// The binary, if the keeper has already opened it.
     pub(crate) binary: Option<&'a Binary>,
     /// The seccomp filter for the retained capabilities.
@@ -135,6 +135,8 @@ pub(crate) enum LaunchError {
     MapUser { path: &'static str, cause: Cause },
     #[error("cannot fork: {0}")]
     Fork(Cause),
+    #[error("cannot pass the plan to the new process: {0}")]
+    Order(Cause),
     #[error("cannot set the parent-death signal: {0}")]
     ParentDeath(Cause),
     #[error("the keeper has died")]
@@ -527,7 +529,7 @@ pub(crate) fn try_order(start: &Start<'_>, has_failed: &Cell<bool>) -> ! {
 }
 
 /// Runs `action`, sends its error to the keeper, and exits. Nothing may unwind out of here, because the outer frames
-/// are a copy of the keeper's event loop.
+/// are a copy of the spawner's loop.
 pub(crate) fn exit_with_report(report: &OwnedFd, action: impl FnOnce() -> Result<Infallible, LaunchError>) -> ! {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(action));
     let error = match outcome {
@@ -704,7 +706,7 @@ pub(crate) fn could_leave_its_group(plan: &LaunchPlan, own: Capabilities) -> boo
 fn enter_closed_groups(start: &Start<'_>, enforced: &mut Enforced) {
     let entered = match start.closed_groups {
         Some(Ok(namespace)) if !has_own_mounts(start) => cgroupfs::enter(*namespace).map_err(|e| e.to_string()),
-        Some(Err(error)) if !has_own_mounts(start) => Err(error.to_string()),
+        Some(Err(error)) if !has_own_mounts(start) => Err(error.clone()),
         _ => return,
     };
     enforced.missing.extend(entered.err());
@@ -768,7 +770,7 @@ fn has_own_mounts(start: &Start<'_>) -> bool {
     start.spaces.contains(CloneFlags::CLONE_NEWNS)
 }
 
-/// Sets the requested open file limit, or restores the keeper's original limit. Until exec, this process has copies of
+/// Sets the requested open file limit, or restores the keeper's original limit. Until exec, a borrowing child has copies of
 /// all the keeper's file descriptors, which may exceed the limit. This step must therefore come after everything is
 /// opened.
 fn open_files(start: &Start<'_>) -> Result<(), LaunchError> {
@@ -863,7 +865,7 @@ fn report_enforced(start: &Start<'_>, mut enforced: Enforced) {
     }
 }
 
-/// Unblocks all signals. The keeper blocks those of its signalfd, and all signals while a child borrows its memory.
+/// Unblocks all signals. The spawner blocks them, and so does the keeper while a child borrows its memory.
 /// This step comes last, so that a fatal signal cannot interrupt another step.
 fn unblock_signals() -> Result<(), LaunchError> {
     SigSet::empty().thread_set_mask().map_err(|e| LaunchError::SignalMask(e.into()))

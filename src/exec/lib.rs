@@ -11,7 +11,7 @@
 //! - `park`: holds a prepared run before its exec
 //! - `probe`: health checks of a running program
 //! - `cgroup` and `namespace`: track a whole process tree; `cgroup` also limits it
-//! - `clone`, `borrow`, `ignored`, `forget` and `pidfd`: the system calls under these
+//! - `clone`, `borrow`, `ignored`, `forget`, `resident` and `pidfd`: the system calls under these
 //! - `forward`: forwards ports from a program without a network to the host
 //! - `network`: gives a program its own network, with a link to the host
 //! - `logs`: stores output
@@ -24,7 +24,7 @@
 //!   engine    supervisor: the instance is desired, and its binary is present and verified --> LaunchPlan
 //!   node      KeeperClient resolves the user name, rehashes a changed binary, and sends the plan to the keeper
 //!   keeper    opens the log, creates and limits cgroups (cgroup), creates pipes, and starts a child with one
-//!             clone3: in borrowed memory (borrow), or as a fork into its cgroup and namespaces (clone)
+//!             clone3: in borrowed memory (borrow), or as a fork of the spawner into its cgroup and namespaces
 //!     child   run_order: file descriptors, session, cgroups, network, mounts, working directory, rlimits, user,
 //!             capabilities, no_new_privs, Landlock, seccomp, exec (sandbox/mod.rs lists the threat for each step)
 //!   keeper    reports Launched with the enforced confinement, logs output, and forwards ports; on exit, reaps the
@@ -73,6 +73,7 @@ pub(crate) mod probe;
 pub mod proc;
 pub(crate) mod program;
 pub mod replace;
+pub mod resident;
 pub(crate) mod sandbox;
 pub(crate) mod shortcut;
 pub(crate) mod tree_usage;

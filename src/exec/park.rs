@@ -70,6 +70,8 @@ pub(crate) fn wait(
 ) -> Result<Invocation, LaunchError> {
     close_all_but([report.as_raw_fd(), binary.as_raw_fd()])?;
     let (mut plan, mut packet) = (plan.clone(), [0; RELEASE_LEN_MAX]);
+    // Otherwise the exec would have to unmap all the code of the launch sequence.
+    crate::resident::release_code();
     let len = loop {
         match recv(report.as_raw_fd(), &mut packet, MsgFlags::empty()) {
             Err(Errno::EINTR) => {}
@@ -82,13 +84,13 @@ pub(crate) fn wait(
     Invocation::of(&plan)
 }
 
-/// Closes the copies of the keeper's file descriptors, which would keep its sockets and the pipes of other runs open.
+/// Closes the file descriptors of the launch sequence, so that the exec has less to do.
 fn close_all_but(mut kept: [RawFd; 2]) -> Result<(), LaunchError> {
     kept.sort_unstable();
     let [low, high] = kept.map(RawFd::unsigned_abs);
     for (first, last) in [(3, low.saturating_sub(1)), (low + 1, high.saturating_sub(1)), (high + 1, u32::MAX)] {
         if first <= last {
-            // SAFETY: the owners of these file descriptors are in the keeper's stack frames, to which this process
+            // SAFETY: the owners of these file descriptors are in outer stack frames, to which this process
             // never returns.
             let result = unsafe { libc::syscall(libc::SYS_close_range, first, last, 0u32) };
             Errno::result(result).map_err(|e| LaunchError::CloseOthers(e.into()))?;

@@ -90,6 +90,10 @@ impl Invocation {
         Self { shortcut, ..self }
     }
 
+    pub(crate) fn has_shortcut(&self) -> bool {
+        self.shortcut.is_some()
+    }
+
     /// The path at which the binary should appear under its own name.
     pub(crate) fn named(&self) -> Option<&Path> {
         self.named.as_ref().map(|call| Path::new(OsStr::from_bytes(call.path.as_bytes())))

@@ -576,3 +576,15 @@ pub(crate) fn is_root() -> bool {
 pub(crate) fn capacity() -> narun_core::capacity::Capacity {
     narun_node::host::capacity()
 }
+
+/// The spawner among the children of a keeper. Its own children have the same command line until their exec, but not
+/// the keeper's session.
+pub(crate) fn spawner_of(keeper: i32) -> Option<i32> {
+    let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).unwrap_or_default();
+    let session = |pid| nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(pid)));
+    let is_spawner = |pid: &i32| {
+        let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.contains(narun_exec::keeper::SPAWNER_COMMAND) && session(*pid) == session(keeper)
+    };
+    children.split_whitespace().filter_map(|child| child.parse().ok()).find(is_spawner)
+}

@@ -1,6 +1,7 @@
 //! Runs that the keeper prepares ahead of their claim.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ fn descendants(pid: i32) -> Vec<i32> {
     children.flat_map(|child| descendants(child).into_iter().chain([child])).collect()
 }
 
-/// Prepares a run, and returns the PID of its process once that has closed the keeper's file descriptors. It keeps the
+/// Prepares a run, and returns the PID of its process once that has closed its other file descriptors. It keeps the
 /// standard streams, the report socket and the binary.
 async fn park(host: &Host, node: &mut Node, plan: &LaunchPlan, until: Mono) -> i32 {
     node.client.prepare(plan.clone(), until);
@@ -101,6 +102,40 @@ async fn a_prepared_process_runs_only_after_its_launch_and_with_its_fence() {
     assert_eq!(node.count(|event| matches!(event, ProcessEvent::Launched { .. })), 2);
 }
 
+/// Whether the writable memory of a process contains a text.
+fn memory_has(pid: i32, text: &str) -> bool {
+    let memory = fs::File::open(format!("/proc/{pid}/mem")).unwrap();
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+    maps.lines().filter(|line| line.contains(" rw")).any(|line| {
+        let (start, end) = line.split_once(' ').and_then(|(range, _)| range.split_once('-')).unwrap();
+        let [start, end] = [start, end].map(|address| u64::from_str_radix(address, 16).unwrap());
+        let mut bytes = vec![0; usize::try_from(end - start).unwrap()];
+        memory.read_exact_at(&mut bytes, start).unwrap();
+        bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    })
+}
+
+#[tokio::test]
+async fn a_child_and_the_spawner_hold_nothing_of_other_runs() {
+    if !can_inspect("a_child_and_the_spawner_hold_nothing_of_other_runs") {
+        return;
+    }
+    let mut host = Host::new();
+    let mut node = host.node().await;
+    let mut other = host.script("other", "exec sleep 600");
+    other.env.push(("PASSWORD".to_owned(), "value-of-the-other-run".to_owned()));
+    node.launch(&other).await;
+    let mut plan = expected(&mut host, STAMP);
+    plan.env.push(("PASSWORD".to_owned(), "value-of-this-run".to_owned()));
+    let parked = park(&host, &mut node, &plan, NEVER).await;
+
+    let keeper = host.keeper_pid().unwrap();
+    let holds = |pid| ["value-of-this-run", "value-of-the-other-run"].map(|value| memory_has(pid, value));
+    assert_eq!(holds(keeper), [true, true]);
+    assert_eq!(holds(parked), [true, false]);
+    assert_eq!(holds(host::spawner_of(keeper).unwrap()), [false, false]);
+}
+
 #[tokio::test]
 async fn many_exits_behind_one_signal_are_all_reported_while_a_prepared_process_waits() {
     if !can_inspect("many_exits_behind_one_signal_are_all_reported_while_a_prepared_process_waits") {
@@ -135,7 +170,7 @@ async fn a_prepared_process_ends_on_request_at_its_deadline_and_with_its_node() 
     let mut host = Host::new();
     let mut node = host.node().await;
     let keeper = host.keeper_pid().unwrap();
-    let is_gone = || descendants(keeper).is_empty().then_some(());
+    let is_gone = || descendants(keeper).into_iter().eq(host::spawner_of(keeper)).then_some(());
 
     let plan = expected(&mut host, STAMP);
     park(&host, &mut node, &plan, NEVER).await;

@@ -92,6 +92,32 @@ async fn the_keepers_memory_is_borrowed_where_nothing_can_hold_it_up() {
     assert_eq!((times(&host, BORROWED), times(&host, FORKED_THEN)), (borrowed, 0), "a script");
 }
 
+#[tokio::test]
+async fn a_spawner_that_dies_or_hangs_is_replaced_and_its_children_keep_running() {
+    let mut host = Host::new();
+    let mut node = host.node().await;
+    let first = node.launch(&host.script("first", "exec sleep 600")).await;
+    let keeper = host.keeper_pid().unwrap();
+    let spawner = || host::spawner_of(keeper).expect("a spawner");
+
+    let killed = spawner();
+    host::kill(killed);
+    eventually("the spawner to exit", || (!host::lives(killed)).then_some(())).await;
+    assert_eq!(node.run(&host.script("after-a-kill", "exit 3")).await, (Some(3), None));
+
+    let hung = spawner();
+    host::hang(hung);
+    let plan = host.script("during-a-hang", ": > ran");
+    assert!(node.try_run(&plan).await.is_err());
+    assert_eq!(node.run(&host.script("after-a-hang", "exit 4")).await, (Some(4), None));
+    assert!(host::lives(first) && !plan.work_dir.join("ran").exists());
+    eventually("the hung spawner to exit", || (!host::lives(hung)).then_some(())).await;
+
+    let last = spawner();
+    host.kill_keeper();
+    eventually("the spawner to exit with its keeper", || (!host::lives(last)).then_some(())).await;
+}
+
 /// The keeper's resources and process attributes.
 #[derive(PartialEq, Eq, Debug)]
 struct State {

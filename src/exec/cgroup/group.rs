@@ -19,20 +19,26 @@ use super::files::{is_gone, make, make_all, read, remove_tree, write};
 use super::hierarchy::{Controller, Version};
 use super::{memory, sweep};
 
-/// The cgroups of one run.
-#[derive(Debug)]
+/// The cgroups of one run. Its encoding has only what [`Group::to_enter`] keeps.
+#[derive(Debug, Default, minicbor::Encode, minicbor::Decode)]
 pub(crate) struct Group {
     /// The v2 cgroup.
+    #[n(0)]
     path: PathBuf,
     /// The v1 cgroups.
+    #[n(1)]
     others: Vec<PathBuf>,
     /// The cgroup that accounts for the run's memory.
+    #[cbor(skip)]
     memory: Option<(Version, PathBuf)>,
     /// The ancestors, and their OOM counts when this cgroup was created.
+    #[cbor(skip)]
     above: Option<(Rc<Above>, Vec<u64>)>,
     /// The run's share of the base cgroup's memory protection.
+    #[cbor(skip)]
     share: RefCell<Option<Share>>,
     /// Requested limits that are not enforced, one line each.
+    #[cbor(skip)]
     pub(super) missing: Vec<String>,
 }
 
@@ -40,8 +46,12 @@ impl Group {
     /// Creates the v2 cgroup at `path`, without limits.
     pub(super) fn make(path: PathBuf) -> Result<Self, GroupError> {
         make(&path)?;
-        let (others, missing) = (Vec::new(), Vec::new());
-        Ok(Self { path, others, memory: None, above: None, share: RefCell::default(), missing })
+        Ok(Self { path, ..Self::default() })
+    }
+
+    /// What a child needs to enter the cgroups.
+    pub(crate) fn to_enter(&self) -> Self {
+        Self { path: self.path.clone(), others: self.others.clone(), ..Self::default() }
     }
 
     /// Records where the kernel counts the run's OOM kills, which can happen even without a memory limit.

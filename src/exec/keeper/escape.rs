@@ -37,15 +37,19 @@ impl Escapees {
         self.killed.is_empty() && !self.is_due
     }
 
-    /// Kills escaped processes if a scan is due. `worker` is the keeper's network worker.
-    pub(super) fn end<'a>(&mut self, instances: impl Iterator<Item = &'a Instance> + Clone, worker: Option<Pid>) {
+    /// Kills escaped processes if a scan is due. `helpers` are the keeper's other children.
+    pub(super) fn end<'a>(
+        &mut self,
+        instances: impl Iterator<Item = &'a Instance> + Clone,
+        helpers: impl Iterator<Item = Pid>,
+    ) {
         if !std::mem::take(&mut self.is_due) {
             return;
         }
         let alive = instances.filter(|instance| instance.is_alive());
         // A reaped PID may have been reused.
         let known: BTreeSet<Pid> =
-            alive.clone().filter(|one| !one.is_ending()).map(Instance::child).chain(worker).collect();
+            alive.clone().filter(|one| !one.is_ending()).map(Instance::child).chain(helpers).collect();
         for child in children() {
             if known.contains(&child) || self.killed.contains(&child) {
                 continue;

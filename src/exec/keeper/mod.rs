@@ -1,6 +1,6 @@
 //! The keeper: a small process that owns all of a node's instances, so that they survive a restart of the node. Shell.
 //!
-//! It forks, reaps, copies output from pipes to logs, and keeps each exit status until the node acknowledges it. It has
+//! It starts, reaps, copies output from pipes to logs, and keeps each exit status until the node acknowledges it. It has
 //! one thread and one event loop. It makes no decisions: it never restarts anything and knows no specifications. Its
 //! only action without a request is to stop, when its node stays away, the instances that other nodes take over.
 //!
@@ -18,10 +18,12 @@ pub(crate) mod socket;
 mod sockets;
 
 mod notifications;
+mod order;
 mod peer;
 mod redaction;
 mod report;
 mod spawn;
+mod spawner;
 mod told;
 
 mod escape;
@@ -53,6 +55,7 @@ pub use log::lost_lines;
 #[cfg(any(test, feature = "testing"))]
 pub use message::samples;
 pub use message::understands;
+pub use spawner::{SPAWNER_COMMAND, run_spawner};
 
 use narun_sys::cause::why;
 
@@ -66,6 +69,7 @@ use crate::sandbox::seccomp::LastFilter;
 use crate::{open_files, systemd};
 use sockets::Sockets;
 use spawn::{Grouping, SpawnContext};
+use spawner::Spawner;
 
 /// The longest grace period during a node shutdown. Specifications may allow up to a year, but a host that is shutting
 /// down will not wait that long.
@@ -171,9 +175,11 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
         data_dir,
         own_dir: dir.path().to_owned(),
         sockets: Sockets::default(),
+        spawner: Spawner::default(),
     };
     let networks = Networks::new(dir.path());
     let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, context, networks, options })?;
+    crate::resident::release_code();
     let outcome = keeper.serve();
     if is_replaced(&lock, &dir.lock_path()) {
         // The data directory was restored from a copy, so the socket and cgroups with its name belong to another

@@ -13,13 +13,14 @@ use nix::unistd::Pid;
 
 use narun_core::confinement::Enforced;
 
+use super::socket::Socket;
 use crate::launch::{REPORT_ENFORCED, REPORT_FAILED, REPORT_LEN_MAX, REPORT_NOTIFY, REPORT_PORTS, REPORT_READY};
 use crate::park::RELEASE_LEN_MAX;
 use crate::sandbox::network::PORTS_PART;
 
 /// The socket on which a child reports the progress of its start.
 #[derive(Debug)]
-pub(super) struct Report(OwnedFd);
+pub(super) struct Report(Socket);
 
 /// A message from a starting child.
 #[derive(Debug)]
@@ -45,7 +46,12 @@ impl Report {
         let (near, far) = socket::socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
         fcntl(&near, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         setsockopt(&near, PassCred, &true)?;
-        Ok((Self(near), far))
+        Ok((Self(near.into()), far))
+    }
+
+    /// The socket on which a child of the spawner expects its order.
+    pub(super) fn socket(&self) -> &Socket {
+        &self.0
     }
 
     /// Discards the messages of a child that has been reaped.

@@ -221,10 +221,12 @@ impl Keeper {
             self.reap();
             self.act_on_time(Instant::now());
             self.advance_prepared();
-            self.escapees.end(self.instances.values().chain(self.prepared.instances()), self.setup.networks.worker());
+            let helpers = self.setup.context.spawner.pids().chain(self.setup.networks.worker());
+            self.escapees.end(self.instances.values().chain(self.prepared.instances()), helpers);
             self.flush_node();
             if let Some(outcome) = self.ended() {
                 self.setup.networks.close();
+                self.setup.context.spawner.close();
                 return outcome;
             }
         }
@@ -244,9 +246,7 @@ impl Keeper {
     // Time.
 
     fn next_deadline(&self) -> Option<Instant> {
-        if self.may_have_zombies {
-            return Some(Instant::now());
-        }
+        let reap = self.may_have_zombies.then(|| self.prepared.busy_until().unwrap_or_else(Instant::now));
         let orphaned = self.alone_since.map(|since| since + self.setup.options.orphan_grace);
         let kill = self.kills.first().map(|(at, _)| at).into_iter().chain(self.timeouts.values()).min().copied();
         let recheck = (!self.ending.is_empty()).then(|| Instant::now() + TREE_RECHECK);
@@ -256,6 +256,7 @@ impl Keeper {
         [kill, orphaned, self.ending_by, recheck, lease, echo, freeze, prepared, self.notified_at, self.retell_at]
             .into_iter()
             .flatten()
+            .chain(reap)
             .chain(self.setup.networks.next_deadline())
             .min()
     }
@@ -354,7 +355,7 @@ impl Keeper {
     }
 
     fn reap(&mut self) {
-        if !self.may_have_zombies {
+        if !self.may_have_zombies || self.prepared.busy_until().is_some() {
             return;
         }
         for _ in 0..if self.prepared.has_parked() { REAPS_MAX } else { usize::MAX } {
@@ -366,6 +367,7 @@ impl Keeper {
                 tracing::error!(status, "the network worker has exited");
                 self.instances.values_mut().for_each(Instance::lose_network);
             }
+            self.setup.context.spawner.reaped(child);
             let run = self.children.remove(&child);
             // Any other child is an orphan from some instance's tree.
             self.escapees.reaped(child);

@@ -2,7 +2,7 @@
 //!
 //! A packet is a version byte, a form byte, and the message in CBOR. A message that is too long for one packet is sent
 //! as a sealed memfd attached to the packet. A packet must fit in the send buffer (about 200 KiB; raising that requires
-//! a privilege), while a plan's environment may be ten times as large. No call in this module blocks.
+//! a privilege), while a plan's environment may be ten times as large. Only `wait_for` blocks.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -10,9 +10,11 @@ use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{
     self, AddressFamily, Backlog, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, UnixAddr,
@@ -76,6 +78,15 @@ impl Socket {
 
     /// Sends a short message with up to [`GIVEN_MAX`] file descriptors.
     pub(crate) fn send_with<T: minicbor::Encode<()>>(&self, message: &T, given: &[OwnedFd]) -> io::Result<()> {
+        self.send_borrowed(message, &given.iter().map(AsFd::as_fd).collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::send_with`].
+    pub(crate) fn send_borrowed<T: minicbor::Encode<()>>(
+        &self,
+        message: &T,
+        given: &[BorrowedFd<'_>],
+    ) -> io::Result<()> {
         if given.is_empty() {
             return self.send(message);
         }
@@ -136,6 +147,22 @@ impl Socket {
 }
 
 impl Socket {
+    /// Waits for the next message. Fails with `TimedOut` after `limit`, and with `UnexpectedEof` if the peer has closed.
+    pub(super) fn wait_for<T: for<'b> minicbor::Decode<'b, ()>>(
+        &self,
+        limit: Option<Duration>,
+    ) -> io::Result<(T, Vec<OwnedFd>)> {
+        let timeout = limit.map_or(PollTimeout::NONE, |limit| limit.try_into().unwrap_or(PollTimeout::MAX));
+        loop {
+            match poll(&mut [PollFd::new(self.as_fd(), PollFlags::POLLIN)], timeout) {
+                Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
+                Ok(_) => return self.receive_with()?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into()),
+                Err(Errno::EINTR) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+    }
+
     /// The peer's PID at the time of connecting, or `None` if it is outside this PID namespace.
     pub(super) fn peer(&self) -> Option<i32> {
         getsockopt(self, PeerCredentials).ok().map(|peer| peer.pid()).filter(|pid| *pid > 0)

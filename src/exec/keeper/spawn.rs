@@ -1,4 +1,4 @@
-//! The keeper's side of a start: creates the pipes and the cgroup, and forks. Shell.
+//! The keeper's side of a start: creates the pipes, the cgroup and the child. Shell.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::CloneFlags;
 use nix::sys::resource::rlim_t;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::{self, Pid};
 
 use narun_core::confinement::Network;
@@ -17,14 +18,14 @@ use narun_core::plan::LaunchPlan;
 use narun_core::shell_error::ShellError;
 use narun_sys::cause::Cause;
 
+use super::order;
 use super::report::Report;
 use super::sockets::Sockets;
+use super::spawner::Spawner;
 use crate::cgroup::{self, BaseGroup, Group, GroupError};
 use crate::ignored::Ignored;
-use crate::launch::{
-    LaunchError, Start, calls_beside, capabilities_of, could_leave_its_group, run_order_or_exit, try_order,
-};
-use crate::namespace::{self, Record};
+use crate::launch::{LaunchError, Start, calls_beside, capabilities_of, could_leave_its_group, try_order};
+use crate::namespace::Record;
 use crate::network::NetworkHandle;
 use crate::program::{Binary, Invocation, is_near};
 use crate::sandbox::capabilities;
@@ -219,6 +220,7 @@ pub(super) struct SpawnContext {
     pub(super) own_dir: PathBuf,
     /// The listening sockets of all services.
     pub(super) sockets: Sockets,
+    pub(super) spawner: Spawner,
 }
 
 /// When a child executes its program.
@@ -239,13 +241,13 @@ pub(super) fn spawn(
     network: Option<&NetworkHandle>,
     context: &mut SpawnContext,
 ) -> Result<Spawned, SpawnError> {
-    let SpawnContext { grouping, open_files, ignored, closed_groups, last_filter, data_dir, own_dir, sockets } =
+    let SpawnContext { grouping, open_files, ignored, closed_groups, last_filter, data_dir, own_dir, sockets, spawner } =
         context;
     sockets.open(plan, own).map_err(SpawnError::Sockets)?;
     let sockets = sockets.of(plan);
     let capabilities = capabilities::own().map_err(LaunchError::from)?;
     let could_leave = matches!(grouping, Grouping::Groups { .. }) && could_leave_its_group(plan, capabilities);
-    let closed_groups = could_leave.then(|| closed_groups.namespace());
+    let closed_groups = could_leave.then(|| closed_groups.namespace().map_err(|error| error.to_string()));
     let (own, ends) = ends(plan)?;
     let invocation = Invocation::of(plan)?.with_shortcut(shortcut);
     let (report, report_write) = Report::pair().map_err(|e| SpawnError::Report(e.into()))?;
@@ -292,7 +294,7 @@ pub(super) fn spawn(
     };
     let forked = match borrow_run(&start, grouping, watched.as_ref(), &report) {
         Ok(Some(child)) => Ok(Forked { child, status: None, report, missing: Vec::new() }),
-        Ok(None) => fork_run(&start, held, grouping, watched.as_ref(), report),
+        Ok(None) => fork_run(&start, held, grouping, watched.as_ref(), report, spawner),
         Err(error) => Err(error),
     };
     match forked {
@@ -417,6 +419,7 @@ fn fork_run(
     grouping: &Grouping,
     watched: Option<&Watched>,
     report: Report,
+    spawner: &mut Spawner,
 ) -> Result<Forked, SpawnError> {
     let by_birth = matches!(grouping, Grouping::Groups { by_birth: true, .. });
     let group = watched.map(|watched| &watched.group);
@@ -427,45 +430,37 @@ fn fork_run(
     let is_first = held.is_empty() && outputs.plan.new_root().is_some_and(|root| !root.has_init);
     let needs_init = |spaces: CloneFlags| spaces.contains(CloneFlags::CLONE_NEWPID) && !is_first;
     let status = needs_init(wanted).then(|| pipe(libc::STDIN_FILENO)).transpose()?;
-    let user = User::current(outputs.plan);
-    let mut report = Some(report);
     let mut fork = |spaces: CloneFlags| {
         let all = namespaces::with_user(spaces);
-        // SAFETY: the keeper has one thread.
-        let forked = unsafe { clone::fork(all, directory.as_ref().map(AsFd::as_fd)) };
-        let child = forked.map_err(|errno| namespaces::refused(all, errno))?;
-        if child.is_none() {
-            // The child detects the keeper's death by the closing of the report's other end, which its own copy would
-            // keep open.
-            drop(report.take());
-            let user = all.contains(CloneFlags::CLONE_NEWUSER).then_some(user);
-            let start = Start { group, is_born_in_group: by_birth, spaces, user, ..*outputs };
-            match &status {
-                Some((_, status)) if needs_init(spaces) => namespace::init(&start, status),
-                // A parent in another PID namespace has the PID 0.
-                _ if is_first => run_order_or_exit(&Start { parent: Pid::from_raw(0), ..start }),
-                _ => run_order_or_exit(&start),
-            }
-        }
-        Ok(child)
+        let forked = spawner.fork(all, directory.as_ref().map(AsFd::as_fd), outputs.report.as_fd());
+        forked.map(|forked| forked.map_err(|errno| namespaces::refused(all, errno))).map_err(SpawnError::Spawner)
     };
     let (mut spaces, mut missing) = (wanted, Vec::new());
-    let forked = match fork(wanted) {
+    let forked = match fork(wanted)? {
         Err(_) if outputs.plan.confinement.best_effort && wanted != held => {
             (spaces, missing) = possible(held, &asked);
-            fork(spaces)
+            fork(spaces)?
         }
         forked => forked,
     };
     let child = match (forked, grouping) {
-        (Ok(child), _) => child.expect("the child does not return"),
+        (Ok(child), _) => child,
         (Err(cause), Grouping::Namespaces { why, .. }) if wanted == held => {
             return Err(SpawnError::NoTree { cause, why: why.clone() });
         }
         (Err(cause), _) => return Err(cause.into()),
     };
-    let status = status.filter(|_| needs_init(spaces)).map(|(status, _)| status);
-    Ok(Forked { child, status, report: report.expect("only a child drops it"), missing })
+    let (status, told) = status.filter(|_| needs_init(spaces)).unzip();
+    let user = namespaces::with_user(spaces).contains(CloneFlags::CLONE_NEWUSER).then(|| User::current(outputs.plan));
+    // A parent in another PID namespace has the PID 0.
+    let parent = if is_first { Pid::from_raw(0) } else { outputs.parent };
+    let start = Start { group, is_born_in_group: by_birth, spaces, user, parent, ..*outputs };
+    if let Err(error) = order::send(&start, told.as_ref(), report.socket()) {
+        // The child has done nothing yet, and must leave its cgroup before that can be removed.
+        let _ = kill(child, Signal::SIGKILL).and_then(|()| wait_for(child));
+        return Err(LaunchError::Order(error.into()).into());
+    }
+    Ok(Forked { child, status, report, missing })
 }
 
 /// Tests the requested namespaces one by one. Returns the available ones together with `held`, and a warning for each
@@ -496,6 +491,8 @@ pub(super) enum SpawnError {
     NoTree { cause: LaunchError, why: String },
     #[error("cannot create a pipe for file descriptor {number}: {cause}")]
     Pipe { number: i32, cause: Cause },
+    #[error("cannot fork: the spawner has failed: {0}")]
+    Spawner(Cause),
     #[error("cannot create a terminal: {0}")]
     Terminal(Cause),
     #[error("{0}")]

@@ -1,12 +1,12 @@
 //! The socket that ties a network to its run, and the messages on it. Shell.
 //!
 //! The keeper sends [`Request`]s, and the run's child receives the first [`Response`] on its copy of the same end. Both
-//! sides are forks of one process, so the messages need no version.
+//! sides run the same binary, so the messages need no version.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use minicbor::{Decode, Encode};
@@ -82,9 +82,11 @@ pub(super) enum Response {
 }
 
 /// The paths of a run's files on the host.
-#[derive(Debug)]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Files {
+    #[n(0)]
     pub(super) hosts: PathBuf,
+    #[n(1)]
     pub(super) resolver: PathBuf,
 }
 
@@ -102,7 +104,27 @@ pub(crate) struct NetworkHandle {
     forwarded: BTreeSet<SocketAddr>,
 }
 
+/// A [`NetworkHandle`] without its socket, on its way to the run's child.
+#[derive(Encode, Decode)]
+pub(crate) struct HandleCopy(#[n(0)] Files, #[n(1)] BTreeSet<SocketAddr>);
+
+impl HandleCopy {
+    pub(crate) fn with(self, socket: OwnedFd) -> NetworkHandle {
+        NetworkHandle { socket: socket.into(), files: self.0, forwarded: self.1 }
+    }
+}
+
+impl AsFd for NetworkHandle {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
 impl NetworkHandle {
+    pub(crate) fn copy(&self) -> HandleCopy {
+        HandleCopy(self.files.clone(), self.forwarded.clone())
+    }
+
     pub(super) fn request(
         control: &Socket,
         dir: &Path,

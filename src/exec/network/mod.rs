@@ -50,7 +50,7 @@ use narun_sys::cause::{Cause, why};
 
 use crate::keeper::socket::Socket;
 pub use firewall::{OUTSIDE_PREFIX, blocked_traffic};
-pub(crate) use handle::NetworkHandle;
+pub(crate) use handle::{HandleCopy, NetworkHandle};
 use watchdog::Watchdog;
 
 /// The subdirectory of a keeper's directory for the hosts and resolver files of runs. The worker holds a lock on it.

@@ -8,7 +8,7 @@ use std::io::Write;
 
 use nix::errno::Errno;
 use nix::sched::CloneFlags;
-use nix::unistd::{self, Gid, Uid};
+use nix::unistd;
 
 use narun_core::confinement::{Confinement, Network};
 use narun_core::plan::LaunchPlan;
@@ -60,20 +60,23 @@ pub(crate) fn refused(flags: CloneFlags, errno: Errno) -> LaunchError {
 }
 
 /// A process's user and group, recorded before it enters a user namespace, where they are initially unmapped.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, minicbor::Encode, minicbor::Decode)]
 pub(crate) struct User {
-    uid: Uid,
-    gid: Gid,
+    #[n(0)]
+    uid: u32,
+    #[n(1)]
+    gid: u32,
     /// The IDs that they have in the user namespace.
+    #[n(2)]
     inside: (u32, u32),
 }
 
 impl User {
     pub(crate) fn current(plan: &LaunchPlan) -> Self {
-        let (uid, gid) = (unistd::geteuid(), unistd::getegid());
+        let (uid, gid) = (unistd::geteuid().as_raw(), unistd::getegid().as_raw());
         // In an image, the one user that can be mapped is the user that the program expects to be.
         let of_image = plan.new_root().and(plan.identity.as_ref()).map(|user| (user.uid, user.gid));
-        Self { uid, gid, inside: of_image.unwrap_or((uid.as_raw(), gid.as_raw())) }
+        Self { uid, gid, inside: of_image.unwrap_or((uid, gid)) }
     }
 
     /// Maps only this user and group in the process's new user namespace.

@@ -9,7 +9,7 @@
 //! the launch falls back to an ordinary start, which reports the error.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::unistd::Pid;
 
@@ -30,6 +30,12 @@ use crate::sandbox::mount_watch::MountWatch;
 /// launch to fail.
 const DESCRIPTORS_PER_RUN: u64 = 10;
 
+/// A burst of releases is over after this pause.
+const BURST_PAUSE: Duration = Duration::from_millis(20);
+
+/// The longest time for which a burst delays the exits of other runs.
+const BURST_MAX: Duration = Duration::from_millis(500);
+
 #[derive(Default)]
 pub(super) struct Prepared {
     /// Plans that are not forked yet, with their deadlines.
@@ -43,6 +49,8 @@ pub(super) struct Prepared {
     released: BTreeMap<RunId, LaunchPlan>,
     /// Opened before the first run is parked.
     mounts: Option<MountWatch>,
+    /// The first and the last release of the latest burst.
+    burst: Option<(Instant, Instant)>,
 }
 
 struct Parked {
@@ -61,6 +69,19 @@ impl Prepared {
     /// Whether an instance has a process that waits for its launch.
     pub(super) fn is_parked(&self, instance: &InstanceId) -> bool {
         self.parked.contains_key(instance)
+    }
+
+    /// Until when exited children are left alone, if more releases are likely. Removing the cgroups of a run costs as
+    /// much as a release, so the first runs of a crowded slot would delay the last ones.
+    pub(super) fn busy_until(&self) -> Option<Instant> {
+        let (first, last) = self.burst.filter(|_| !self.parked.is_empty())?;
+        Some((last + BURST_PAUSE).min(first + BURST_MAX)).filter(|until| Instant::now() < *until)
+    }
+
+    fn note_release(&mut self) {
+        let now = Instant::now();
+        let first = self.burst.filter(|(_, last)| now < *last + BURST_PAUSE).map_or(now, |(first, _)| first);
+        self.burst = Some((first, now));
     }
 
     pub(super) fn has_parked(&self) -> bool {
@@ -182,6 +203,7 @@ impl Keeper {
             self.kill_parked(instance);
             return false;
         }
+        self.prepared.note_release();
         self.prepared.released.insert(plan.run, plan.clone());
         self.add(instance);
         true

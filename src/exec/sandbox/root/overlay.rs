@@ -40,6 +40,14 @@ impl Scratch {
     pub(crate) fn of(keeper_dir: &Path, run: &RunId) -> Self {
         Self(keeper_dir.join(ROOTS).join(run.to_string()))
     }
+
+    pub(crate) fn at(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
 }
 
 impl Drop for Scratch {
