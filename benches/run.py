@@ -38,7 +38,7 @@ class Section:
 
 # The files of sections/, the most important first.
 SECTIONS = {
-    "schedules": Section(65, "apscheduler"),
+    "schedules": Section(85, "apscheduler"),
     "jobs": Section(45, "tsp"),
     "gossip": Section(350, "serf"),
     "transfers": Section(40, "curl nft nginx tc"),
@@ -50,7 +50,7 @@ SECTIONS = {
     "logs": Section(50),
     "notifications": Section(20),
     "upgrade": Section(80, "nginx"),
-    "traffic": Section(130, "caddy curl h2load haproxy nft nginx openssl"),
+    "traffic": Section(160, "caddy curl h2load haproxy nft nginx openssl"),
     "starts": Section(10, "bwrap cbor2 runc"),
     "instances": Section(15, "s6-svscan"),
     "folders": Section(15, "rsync"),
@@ -170,7 +170,8 @@ def measure(names: list[str], narun: Path, scratch: Path, results: Path, is_smok
     scratch.chmod(0o755)
     # A build that finishes during the run must not change the binary.
     shutil.copy(narun, scratch / "narun")
-    output("cc", "-O2", "-static", "-o", scratch / "stamp", ROOT / "benches/programs/stamp.c")
+    for program in ("stamp", "floor"):
+        output("cc", "-O2", "-static", "-o", scratch / program, ROOT / f"benches/programs/{program}.c")
     context = describe(scratch / "narun") | {"profile": os.environ.get("PROFILE") or narun.parent.name}
     for name, found in render.contexts(results).items():
         if name not in names and not render.is_same_run(found, context):

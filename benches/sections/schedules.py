@@ -4,7 +4,7 @@ import subprocess
 import sys
 import time
 
-from host import Failed, until
+from host import Failed, output, until
 from nodes import Cluster, Spec
 from results import NARUN, STAMP, percentile, record, record_version, run_parts, size
 from stamps import Stamps
@@ -42,7 +42,7 @@ def report(who: str, stamps: Stamps, slots: range) -> None:
         found = ((it.name, it.slot or int(it.at) // slots.step * slots.step, it.at) for it in stamps.read())
         return [run for run in found if run[1] in slots]
 
-    time.sleep(slots[-1] + slots.step / 3 - time.time())
+    time.sleep(max(0, slots[-1] + slots.step / 3 - time.time()))
     until("all schedules have run", lambda: len(runs()) >= SCHEDULES * ROUNDS, every=0.5)
     if len({run[:2] for run in runs()}) != len(runs()):
         raise Failed(f"{who} has run a slot twice")
@@ -80,5 +80,12 @@ def apscheduler() -> None:
         scheduler.shutdown()
 
 
+def floor() -> None:
+    stamps, slots = Stamps("floor.stamps"), slots_after(time.time() + 1, APSCHEDULER_PERIOD_S)
+    for slot in slots:
+        output(STAMP.with_name("floor"), str(SCHEDULES), str(slot), STAMP, stamps.path)
+    report("floor", stamps, slots)
+
+
 if __name__ == "__main__":
-    run_parts(narun, apscheduler)
+    run_parts(narun, apscheduler, floor)
