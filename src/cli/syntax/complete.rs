@@ -217,13 +217,14 @@ mod tests {
 
     #[test]
     fn live_names_are_offered_where_they_belong() {
-        for line in ["service info ", "service scale --wait ", "logs --app ", "--timeout 5s service delete -y we"] {
+        for line in ["service info ", "service scale --wait ", "--timeout 5s service delete -y we"] {
             assert_eq!(at(line).names, Some(Names::Services), "{line}");
         }
         for line in ["cron next ", "cron run --wait ", "cron pause ", "cron resume ni", "cron history -n 5 "] {
             assert_eq!(at(line).names, Some(Names::Crons), "{line}");
         }
         assert_eq!(at("cron run nightly --node ").names, Some(Names::Nodes));
+        assert_eq!(at("logs --app ").names, Some(Names::Targets));
         assert_eq!(at("logs --node ").names, Some(Names::Nodes));
         for line in ["node info ", "node drain -y ", "node uncordon ", "node label "] {
             assert_eq!(at(line).names, Some(Names::Nodes), "{line}");
