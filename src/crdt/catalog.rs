@@ -266,6 +266,11 @@ impl Entry {
         Document::load(self.epoch, &self.bytes).expect("the catalog holds only documents that were loaded before")
     }
 
+    /// Whether the update is this whole document. A node that catches up gets that from each of its peers.
+    fn is_same_as(&self, delta: &DocDelta) -> bool {
+        self.epoch == delta.epoch && self.bytes == delta.changes
+    }
+
     pub fn content(&self) -> &Content {
         &self.content
     }
@@ -462,6 +467,9 @@ impl Catalog {
         if delta.epoch < entry.epoch {
             return Ok(Merged::Outdated);
         }
+        if entry.is_same_as(delta) {
+            return Ok(Merged::Nothing);
+        }
         let mut document = entry.document();
         let known = if delta.epoch > document.epoch() {
             let winner = Document::load(delta.epoch, &delta.changes)?;
@@ -507,6 +515,7 @@ impl Catalog {
         match delta.epoch.cmp(&epoch) {
             Ordering::Less => None,
             Ordering::Greater => Some(Document::load(delta.epoch, &delta.changes).ok()?.content()),
+            Ordering::Equal if entry.is_some_and(|entry| entry.is_same_as(delta)) => None,
             Ordering::Equal => {
                 let mut document = match entry {
                     Some(entry) => entry.document(),

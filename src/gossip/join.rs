@@ -27,7 +27,7 @@ pub use server::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
 /// Maximum request length in bytes: several times the maximum number of addresses at their maximum length.
 pub const REQUEST_LEN_MAX: usize = 16 << 10;
 
-/// Maximum response length in bytes: enough for the admissions and addresses of more members than a full mesh supports.
+/// Maximum response length in bytes: enough for the admissions and addresses of several times the largest cluster.
 pub const ANSWER_LEN_MAX: usize = 4 << 20;
 
 /// Timeout for one attempt to join, on either side. The issuer persists the use of the ticket before it responds.

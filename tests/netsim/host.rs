@@ -193,43 +193,15 @@ impl Host {
 
     /// Starts the node process from the disk's contents.
     pub(crate) async fn start(&mut self) {
+        // The future holds an engine, and an unoptimized scenario has one copy on its stack for each call.
+        Box::pin(self.start_process()).await;
+    }
+
+    async fn start_process(&mut self) {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.boots += 1;
         self.trace.record(self.name.as_str(), &format!("start {}", self.boots), &[]);
-        let mut rows = self.platter().rows();
-        let boot = next_boot(&mut rows, self.clock.read().wall).expect("a disk loses batches and damages none");
-        self.platter().install(boot);
-        let cluster = EngineConfig::read_cluster(&rows).expect("a disk loses batches and damages none");
-        let (founding, welcome) = cluster.expect("a node is started once it has a cluster");
-        let founds = founding.founder == self.key;
-        let config = EngineConfig {
-            signatures: Arc::new(SimSignatures(self.key)),
-            founding,
-            welcome,
-            name: self.name.clone(),
-            addresses: self.addresses(),
-            platform: Platform::new("linux", "amd64"),
-            labels: BTreeMap::new(),
-            capacity: capacity(),
-            host_zones: None,
-            data_dir: self.layout.root().to_owned(),
-            recipient: format!("age1{}", self.name),
-            user: "narun".to_owned(),
-            slots: 4,
-            store_max: None,
-            http: None,
-            proxy: self.proxy_settings(),
-            members_max: usize::MAX,
-            refuses_root: false,
-            token_users: Default::default(),
-            omits_watchdog_pid: false,
-        };
-        let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
-        let mut engine =
-            Engine::restore(&rows, config, seed, self.clock.read()).expect("a disk loses batches and damages none");
-        let (version, boot) = self.binaries.boot();
-        engine.booted(&version, boot);
-
+        let (engine, founds) = self.engine();
         let life = NodeProcess::new();
         let (inputs, from_shells) = mpsc::channel(INPUTS_MAX);
         let (commands, from_people) = mpsc::channel(COMMANDS_MAX);
@@ -318,6 +290,44 @@ impl Host {
             }
         });
         self.running = Some(Running { life, handle, ledger, task });
+    }
+
+    /// Restores an engine from the disk. Also returns whether the node is the founder.
+    pub(crate) fn engine(&mut self) -> (Engine, bool) {
+        let mut rows = self.platter().rows();
+        let boot = next_boot(&mut rows, self.clock.read().wall).expect("a disk loses batches and damages none");
+        self.platter().install(boot);
+        let cluster = EngineConfig::read_cluster(&rows).expect("a disk loses batches and damages none");
+        let (founding, welcome) = cluster.expect("a node is started once it has a cluster");
+        let founds = founding.founder == self.key;
+        let config = EngineConfig {
+            signatures: Arc::new(SimSignatures(self.key)),
+            founding,
+            welcome,
+            name: self.name.clone(),
+            addresses: self.addresses(),
+            platform: Platform::new("linux", "amd64"),
+            labels: BTreeMap::new(),
+            capacity: capacity(),
+            host_zones: None,
+            data_dir: self.layout.root().to_owned(),
+            recipient: format!("age1{}", self.name),
+            user: "narun".to_owned(),
+            slots: 4,
+            store_max: None,
+            http: None,
+            proxy: self.proxy_settings(),
+            members_max: usize::MAX,
+            refuses_root: false,
+            token_users: Default::default(),
+            omits_watchdog_pid: false,
+        };
+        let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
+        let mut engine =
+            Engine::restore(&rows, config, seed, self.clock.read()).expect("a disk loses batches and damages none");
+        let (version, boot) = self.binaries.boot();
+        engine.booted(&version, boot);
+        (engine, founds)
     }
 
     fn proxy_settings(&self) -> ProxySettings {

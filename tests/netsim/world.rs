@@ -70,6 +70,8 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     /// The periods in which the ledger was required to work.
     pub(crate) calm: Calm,
+    /// The limit on runs held by a keeper.
+    pub(crate) held_max: usize,
     /// The members that each host showed at the last check.
     pub(crate) looked_at: BTreeMap<usize, Arc<Vec<Arc<NodeView>>>>,
 }
@@ -130,7 +132,8 @@ impl World {
         };
         let hosts = names.iter().map(&mut host).collect();
         let (journal, calm) = (Journal::new(trace.clone()), Calm::default());
-        Self { hosts, journal, stamps, fabric, buckets, authority, trace, plan, calm, looked_at: BTreeMap::new() }
+        let (held_max, looked_at) = (invariants::bounded::HELD_MAX, BTreeMap::new());
+        Self { hosts, journal, stamps, fabric, buckets, authority, trace, plan, calm, held_max, looked_at }
     }
 
     /// The first host founds a cluster. Each further host joins through its predecessor, until there are `members`.

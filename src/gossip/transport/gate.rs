@@ -40,8 +40,8 @@ pub const NON_MEMBERS_MAX: usize = 32;
 /// How long a non-member may stay connected: the duration of one join, including the disk write.
 pub const NON_MEMBER_STAY_MAX: Duration = Duration::from_secs(10);
 
-/// Maximum number of inbound handshakes in progress. After a power cut all members of the largest mesh (300 nodes)
-/// reconnect at once; those that are refused redial.
+/// Maximum number of inbound handshakes in progress. After a power cut all members dial the ledger's leader at
+/// once; those that are refused redial.
 pub const HANDSHAKES_MAX: usize = 256;
 
 /// Timeout of a handshake: three round trips, with a generous margin for a loaded host.

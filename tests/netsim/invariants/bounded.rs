@@ -2,8 +2,8 @@
 
 use crate::world::World;
 
-/// The limit on runs held by a keeper. These worlds have few instances, and exits are acknowledged quickly.
-const HELD_MAX: usize = 200;
+/// The default limit on runs held by a keeper. Worlds have few instances, and exits are acknowledged quickly.
+pub(crate) const HELD_MAX: usize = 200;
 
 /// The limit on a node's messages per second, averaged over a minute. Probing and anti-entropy each cost a few, and a
 /// change is sent to each peer once or twice.
@@ -13,7 +13,7 @@ const SENT_PER_SECOND_MAX: u64 = 400;
 pub(crate) fn all_along(world: &World) {
     for host in &world.hosts {
         let held = host.keeper.held();
-        if held > HELD_MAX {
+        if held > world.held_max {
             world.trace.violated("bounded", &format!("the keeper of {} holds {held} runs", host.name));
         }
     }

@@ -58,6 +58,8 @@ struct State {
     mode: Mode,
     weather: Weather,
     stream: Stream,
+    /// Messages arrive only at multiples of this many milliseconds.
+    grain_ms: u64,
     names: BTreeMap<NodeKey, String>,
     /// The current address of each host.
     addresses: BTreeMap<NodeKey, String>,
@@ -134,6 +136,7 @@ impl Fabric {
         let state = State {
             mode,
             weather: Weather::FAIR,
+            grain_ms: 1,
             stream,
             addresses: hosts.iter().map(|(key, name)| (*key, first_address(name))).collect(),
             names: hosts.into_iter().collect(),
@@ -397,6 +400,12 @@ impl Fabric {
         self.lock().weather = weather;
     }
 
+    /// Delivers messages in batches, as a busy node reads them. A simulated node is never busy, and would otherwise
+    /// take one turn for each message.
+    pub(crate) fn deliver_every(&self, span: Duration) {
+        self.lock().grain_ms = span.as_millis() as u64;
+    }
+
     pub(crate) fn weather(&self) -> Weather {
         self.lock().weather
     }
@@ -634,7 +643,9 @@ impl State {
 
     fn latency(&mut self, from: NodeKey, to: NodeKey) -> Duration {
         let wire = &self.wires[&(from, to)];
-        wire.latency(&mut self.stream, &self.weather)
+        let latency_ms = wire.latency(&mut self.stream, &self.weather).as_millis() as u64;
+        let now_ms = self.begun.elapsed().as_millis() as u64;
+        Duration::from_millis((now_ms + latency_ms).next_multiple_of(self.grain_ms) - now_ms)
     }
 
     /// Whether both nodes are up, the link is intact, and `one` considers `other` a member but not vice versa.

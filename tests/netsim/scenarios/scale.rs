@@ -35,8 +35,12 @@ const JOINED_WITHIN: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) fn nodes() -> usize {
-    std::env::var(NODES_VARIABLE)
-        .map_or(NODES, |text| text.parse().unwrap_or_else(|_| panic!("{NODES_VARIABLE}=`{text}` is not a number")))
+    size(NODES_VARIABLE, NODES)
+}
+
+pub(super) fn size(variable: &str, default: usize) -> usize {
+    std::env::var(variable)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable}=`{text}` is not a number")))
 }
 
 /// Runs `story` in one world of `hosts` hosts, none of which is started.
@@ -62,6 +66,39 @@ pub(super) async fn until(
 
 pub(super) async fn rests(world: &mut World) -> Duration {
     until(world, REST, "at rest", |world| invariants::at_rest(world, &[])).await
+}
+
+/// Founds a cluster, and lets all other hosts join it at the same time.
+pub(super) async fn join_at_once(world: &mut World) {
+    world.found(1).await;
+    let secret = [9; 32];
+    let uses = world.hosts.len() as u32;
+    let ticket = Request::CreateTicket { ttl: Duration::from_secs(600), uses, role: Role::MEMBER, secret };
+    assert!(matches!(world.ask(0, ticket).await, Some(Ok(Response::Ticket(_)))));
+    let request_join = |joiner: &Host| {
+        world.journal.admit(joiner.key);
+        let admit = Admit {
+            key: joiner.key,
+            name: joiner.name.clone(),
+            addresses: joiner.addresses(),
+            secret,
+            version: env!("CARGO_PKG_VERSION").into(),
+        };
+        let server = world.handle(0);
+        tokio::spawn(async move { server.request(Request::Admit(admit)).await })
+    };
+    let requests: Vec<_> = world.hosts[1..].iter().map(request_join).collect();
+    for (joiner, request) in (1..).zip(requests) {
+        match world.answer(request).await {
+            Ok(Response::Admitted(welcome)) => world.hosts[joiner].belong(&welcome.founding, Some(&welcome)),
+            other => panic!("n{joiner} was not admitted: {other:?}"),
+        }
+        world.hosts[joiner].start().await;
+    }
+    until(world, JOINED_WITHIN, "everybody alive", |world| {
+        invariants::convergence::members_see_one_another(world, &[])
+    })
+    .await;
 }
 
 #[test]
@@ -93,36 +130,8 @@ fn a_large_cluster_stands_after_a_power_cut_and_carries_out_what_it_is_asked() {
 fn all_join_at_once_and_everybody_knows_everybody() {
     let name = "all_join_at_once_and_everybody_knows_everybody";
     large(name, nodes(), Mode::Streams, async |mut world| {
-        world.found(1).await;
-        let secret = [9; 32];
-        let uses = world.hosts.len() as u32;
-        let ticket = Request::CreateTicket { ttl: Duration::from_secs(600), uses, role: Role::MEMBER, secret };
-        assert!(matches!(world.ask(0, ticket).await, Some(Ok(Response::Ticket(_)))));
         let (begun, before) = (Instant::now(), world.fabric.bytes());
-        let request_join = |joiner: &Host| {
-            world.journal.admit(joiner.key);
-            let admit = Admit {
-                key: joiner.key,
-                name: joiner.name.clone(),
-                addresses: joiner.addresses(),
-                secret,
-                version: env!("CARGO_PKG_VERSION").into(),
-            };
-            let server = world.handle(0);
-            tokio::spawn(async move { server.request(Request::Admit(admit)).await })
-        };
-        let requests: Vec<_> = world.hosts[1..].iter().map(request_join).collect();
-        for (joiner, request) in (1..).zip(requests) {
-            match world.answer(request).await {
-                Ok(Response::Admitted(welcome)) => world.hosts[joiner].belong(&welcome.founding, Some(&welcome)),
-                other => panic!("n{joiner} was not admitted: {other:?}"),
-            }
-            world.hosts[joiner].start().await;
-        }
-        until(&mut world, JOINED_WITHIN, "everybody alive", |world| {
-            invariants::convergence::members_see_one_another(world, &[])
-        })
-        .await;
+        join_at_once(&mut world).await;
         until(&mut world, JOINED_WITHIN, "equal rosters", invariants::convergence::rosters_agree).await;
         let (took, hosts) = (begun.elapsed(), world.hosts.len() as u64);
         let bytes = (world.fabric.bytes() - before) / hosts;

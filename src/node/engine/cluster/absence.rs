@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::{Mono, Wall};
-use narun_gossip_core::sync::Offer;
+use narun_gossip_core::sync::{Offer, ROUND_PAUSE};
 
 use crate::ClusterState;
 use crate::view::NodeStatus;
@@ -20,8 +20,8 @@ use crate::view::NodeStatus;
 /// tombstones for that long.
 pub(crate) const ABSENCE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How long a returning node withholds documents that its peers lack entirely. This is enough to start a sync round
-/// with each of 300 members.
+/// How long a returning node withholds documents that its peers lack entirely. A large cluster takes longer: twice
+/// the time to start a sync round with each member.
 const RETURN: Duration = Duration::from_secs(60);
 
 /// Whether this node is returning from a long absence.
@@ -57,7 +57,8 @@ impl Absence {
         let unheard = members.keys().filter(|key| **key != cluster.me && cluster.is_unheard(key)).count();
         self.was_away |= 2 * unheard > members.len();
         if self.was_away {
-            self.over.get_or_insert(cluster.now.mono + RETURN);
+            let rounds = 2 * u32::try_from(members.len()).unwrap_or(u16::MAX.into());
+            self.over.get_or_insert(cluster.now.mono + RETURN.max(ROUND_PAUSE * rounds));
         }
     }
 

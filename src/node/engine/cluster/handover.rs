@@ -433,9 +433,9 @@ impl Handover {
 impl ClusterState {
     /// Members that are about to be removed, as announced by the nodes removing them.
     pub(crate) fn departing(&self) -> BTreeSet<NodeKey> {
-        let others = self.nodes.members().keys().filter(|node| {
+        let others = self.reports.announcing().iter().filter(|node| {
             // A node that is down will not complete a removal.
-            **node != self.me && self.nodes.status(node).0 != NodeStatus::Down
+            **node != self.me && self.nodes.is_member(node) && self.nodes.status(node).0 != NodeStatus::Down
         });
         let others = others.filter_map(|node| self.reports.facts(node)).flat_map(|facts| &facts.departing);
         others.copied().chain(self.departures.announced()).collect()

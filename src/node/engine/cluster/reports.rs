@@ -20,6 +20,10 @@ pub(crate) struct Reports {
     facts: BTreeMap<NodeKey, Facts>,
     /// The nodes that report that they are about to stop.
     stopping: BTreeSet<NodeKey>,
+    /// The nodes that announce departures.
+    announcing: BTreeSet<NodeKey>,
+    /// How many nodes report each version.
+    versions: BTreeMap<String, usize>,
     /// By node and record: all of the node's blobs, or one part.
     holdings: BTreeMap<(NodeKey, Option<HashPart>), BTreeSet<BlobHash>>,
     /// The inverse of `holdings`.
@@ -71,12 +75,7 @@ impl Reports {
         let boot = self.boots.entry(node).or_default();
         *boot = (*boot).max(record.stamp.boot);
         if record.subject == Subject::facts() {
-            let facts = decode::<Facts>(record);
-            match facts.as_ref().is_some_and(|facts| facts.stopping) {
-                true => self.stopping.insert(node),
-                false => self.stopping.remove(&node),
-            };
-            set(&mut self.facts, node, facts);
+            self.take_facts(node, decode(record));
             About::Facts
         } else if record.subject == Subject::holdings() || record.subject.as_holdings_part().is_some() {
             let blobs = decode::<Holdings>(record).map(|holdings| holdings.blobs.into_iter().collect());
@@ -141,8 +140,7 @@ impl Reports {
 
     /// Forgets everything that a node reported.
     pub(crate) fn forget(&mut self, node: &NodeKey) {
-        self.facts.remove(node);
-        self.stopping.remove(node);
+        self.take_facts(*node, None);
         for part in HashPart::all().map(Some).chain([None]) {
             self.take_holdings(*node, part, BTreeSet::new());
         }
@@ -166,6 +164,20 @@ impl Reports {
             reports.remove(node);
             !reports.is_empty()
         });
+    }
+
+    fn take_facts(&mut self, node: NodeKey, facts: Option<Facts>) {
+        self.stopping.remove(&node);
+        self.announcing.remove(&node);
+        if let Some(count) = self.facts.remove(&node).and_then(|before| self.versions.get_mut(&before.version)) {
+            *count -= 1;
+        }
+        self.versions.retain(|_, count| *count > 0);
+        let Some(facts) = facts else { return };
+        self.stopping.extend(facts.stopping.then_some(node));
+        self.announcing.extend((!facts.departing.is_empty()).then_some(node));
+        *self.versions.entry(facts.version.clone()).or_default() += 1;
+        self.facts.insert(node, facts);
     }
 
     /// Returns the blobs that the record adds or removes.
@@ -197,6 +209,17 @@ impl Reports {
     /// The nodes that report that they are about to stop.
     pub(crate) fn stopping(&self) -> &BTreeSet<NodeKey> {
         &self.stopping
+    }
+
+    /// The nodes that announce departures.
+    pub(crate) fn announcing(&self) -> &BTreeSet<NodeKey> {
+        &self.announcing
+    }
+
+    /// The nodes that report such a version. Finding none takes no pass over the nodes.
+    pub(crate) fn of_version(&self, is_meant: impl Fn(&str) -> bool) -> impl Iterator<Item = &NodeKey> {
+        let facts = self.versions.keys().any(|version| is_meant(version)).then_some(&self.facts);
+        facts.into_iter().flatten().filter(move |(_, facts)| is_meant(&facts.version)).map(|(node, _)| node)
     }
 
     /// The nodes that hold a complete copy of a blob.

@@ -33,6 +33,9 @@ use crate::{ClusterState, Engine};
 /// when one dies.
 const NODES_MAX: usize = 8;
 
+/// Among how many members a large cluster first looks for those candidates.
+const EXAMINED_MAX: usize = 2 * NODES_MAX;
+
 /// How many candidates keep the binary ready to run: one more than can be lost before it is fetched again.
 const READY_MAX: usize = 2;
 
@@ -282,29 +285,52 @@ impl ClusterState {
             if leases.is_empty() {
                 return BTreeMap::new();
             }
-            let nodes: Vec<NodeKey> = self.eligible(service).into_iter().take(NODES_MAX).collect();
+            let nodes = self.first_eligible(service);
             return leases.into_iter().map(|lease| (lease, wanted(nodes.clone()))).collect();
         };
-        let eligible = self.eligible(service);
         let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
         match cron.scope {
-            CronScope::Cluster => {
-                let nodes = eligible.into_iter().take(NODES_MAX).collect();
-                [(cron_job(None), wanted(nodes))].into()
+            CronScope::Cluster => [(cron_job(None), wanted(self.first_eligible(service)))].into(),
+            CronScope::Node => {
+                self.eligible(service).into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect()
             }
-            CronScope::Node => eligible.into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
         }
+    }
+
+    /// The first [`NODES_MAX`] of [`Self::eligible`]. In a large cluster, only the members with the best scores have to
+    /// be examined, unless too few of them are healthy.
+    fn first_eligible(&self, service: &Service) -> Vec<NodeKey> {
+        let members = self.nodes.members();
+        if members.len() > EXAMINED_MAX {
+            let seed = seed_of(&service.name);
+            let mut best: Vec<(u64, &NodeKey)> = members.keys().map(|key| (score(seed, key), key)).collect();
+            best.select_nth_unstable(EXAMINED_MAX).0.sort_unstable();
+            let is_healthy = |key: &NodeKey| {
+                self.nodes.availability(self.now.mono, key) == Availability::Good
+                    && !self.is_avoided(service, key)
+                    && self.ineligible(service, key, &members[key]).is_none()
+            };
+            let best = best[..EXAMINED_MAX].iter().map(|(_, key)| **key);
+            let first: Vec<NodeKey> = best.filter(is_healthy).take(NODES_MAX).collect();
+            if first.len() == NODES_MAX {
+                return first;
+            }
+        }
+        self.eligible(service).into_iter().take(NODES_MAX).collect()
     }
 
     /// The members that can run a service and accept work, the preferred lease holder first.
     pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
         let members = self.nodes.members().iter();
         let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
+        self.ranked(&service.name, members.map(|(key, _)| (*key, self.is_avoided(service, key))))
+    }
+
+    fn is_avoided(&self, service: &Service, node: &NodeKey) -> bool {
         // A singleton stays where it is: a move would stop it.
         let is_schedule = matches!(service.current.spec.mode, RunMode::Cron(_));
         let is_impaired = |facts: &Facts| facts.is_disk_full || facts.is_keeper_silent;
-        let is_avoided = |key: &NodeKey| is_schedule && self.reports.facts(key).is_some_and(is_impaired);
-        self.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
+        is_schedule && self.reports.facts(node).is_some_and(is_impaired)
     }
 
     /// The lease of a role that narun itself gives to one of these nodes.
@@ -317,7 +343,7 @@ impl ClusterState {
 
     /// Orders candidates for a lease. Those that are down come last, after those that are marked as avoided.
     fn ranked(&self, name: &ServiceName, nodes: impl Iterator<Item = (NodeKey, bool)>) -> Vec<NodeKey> {
-        let seed = first_eight(blake3::hash(name.as_str().as_bytes()).as_bytes());
+        let seed = seed_of(name);
         let is_down = |key: &NodeKey| self.nodes.availability(self.now.mono, key) != Availability::Good;
         let mut ranked: Vec<_> = nodes.map(|(key, avoided)| (is_down(&key), avoided, score(seed, &key), key)).collect();
         ranked.sort_unstable();
@@ -346,6 +372,10 @@ impl ClusterState {
         let carries_work = self.nodes.members().get(node).is_some_and(|member| member.role.carries_work());
         has_ledger && carries_work
     }
+}
+
+fn seed_of(name: &ServiceName) -> u64 {
+    first_eight(blake3::hash(name.as_str().as_bytes()).as_bytes())
 }
 
 fn first_eight(bytes: &[u8; 32]) -> u64 {

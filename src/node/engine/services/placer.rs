@@ -12,13 +12,15 @@ use std::time::Duration;
 use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::Mono;
+use narun_crdt::admission::Admission;
 use narun_crdt::roster::{InstanceReport, State};
-use narun_spec::Placement;
+use narun_gossip_core::neighbors::FULL_MESH_MAX;
 use narun_spec::backup::Consistency;
+use narun_spec::{Place, Placement};
 
 use super::eligibility::Fit;
 use super::outcomes::is_given_up;
-use super::placement::{Assignment, Candidate, Drain, Layout, Preferences, Withheld, layout};
+use super::placement::{Assignment, Candidate, Drain, Incumbent, Layout, Preferences, Withheld, layout};
 use super::reservations::{Counts, Mebibytes, Reservations, Room, memory_of};
 use super::{Service, programs};
 use crate::cluster::Availability;
@@ -85,6 +87,11 @@ impl Engine {
         if service.current.spec.singleton {
             let assignments = self.cluster.singleton_assignments(service);
             self.reserve(name, memory, assignments.iter().filter_map(|one| Some((one.node?, 1))).collect());
+            self.assign(name, assignments);
+            return;
+        }
+        if let Some(Layout { assignments, counts, .. }) = self.cluster.unchanged_layout(service) {
+            self.reserve(name, memory, counts);
             self.assign(name, assignments);
             return;
         }
@@ -171,28 +178,79 @@ impl ClusterState {
     }
 
     pub(super) fn candidates(&self, service: &Service) -> Vec<Candidate> {
-        let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
+        self.nodes.members().values().map(|member| self.candidate_for(service, member)).collect()
+    }
+
+    fn candidate_for(&self, service: &Service, Admission { key, name, .. }: &Admission) -> Candidate {
+        Candidate {
             key: *key,
-            name: member.name.clone(),
+            name: name.clone(),
             availability: self.nodes.availability(self.now.mono, key),
             fit: self.fit(service, key),
             drain: self.drain_of(key),
+        }
+    }
+
+    /// The layout of a service whose instances all stay where they are named or reported. Only those nodes matter
+    /// then. Every change of a member settles every service, so most of them must not cost a pass over all members.
+    fn unchanged_layout(&self, service: &Service) -> Option<Layout> {
+        let spec = &service.current.spec;
+        let preferences = self.preferences_of_instances(service);
+        let nodes: BTreeSet<NodeKey> = match &spec.placement {
+            Placement::Named(places) => {
+                let named = places.iter().filter_map(|place| match &place.node {
+                    Place::Node(name) => self.nodes.by_name(name),
+                    _ => None,
+                });
+                named.map(|member| member.key).collect()
+            }
+            Placement::Cluster { .. } if preferences.leaving.is_empty() => {
+                let homes = self.incumbents_and_homes(service, &preferences.planned).1.into_values();
+                self.reports.reports(&service.name).map(|(node, _)| *node).chain(homes).collect()
+            }
+            _ => return None,
         };
-        self.nodes.members().iter().map(candidate).collect()
+        let members = nodes.iter().filter_map(|node| self.nodes.members().get(node));
+        let candidates: Vec<Candidate> = members.map(|member| self.candidate_for(service, member)).collect();
+        let layout = self.layout(service, &candidates, preferences);
+        let stays = |index: u32, node: NodeKey| {
+            let report = self.reports.report(&service.name, &node);
+            self.drain_of(&node) == Drain::No
+                && report.is_some_and(|report| report.instances.iter().any(|instance| instance.index == index))
+        };
+        let is_unchanged = matches!(spec.placement, Placement::Named(_))
+            || layout.assignments.iter().all(|one| one.node.is_some_and(|node| stays(one.index, node)));
+        debug_assert!(
+            !is_unchanged
+                || self.nodes.members().len() > FULL_MESH_MAX
+                || self.layout(service, &self.candidates(service), self.preferences(service)).assignments
+                    == layout.assignments
+        );
+        is_unchanged.then_some(layout)
     }
 
     pub(super) fn layout(&self, service: &Service, candidates: &[Candidate], preferences: Preferences) -> Layout {
+        let (incumbents, homes) = self.incumbents_and_homes(service, &preferences.planned);
+        layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
+    }
+
+    /// The nodes that report each index, and those that have its volumes.
+    fn incumbents_and_homes(
+        &self,
+        service: &Service,
+        planned: &BTreeMap<u32, NodeKey>,
+    ) -> (BTreeMap<u32, Vec<Incumbent>>, BTreeMap<u32, NodeKey>) {
         let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.nodes.boot(key) };
         let incumbents = self.reports.incumbents(&service.name, service.current.launch_hash, boot_of);
-        let mut homes = self.presumed_homes(service, &preferences.planned);
+        let mut homes = self.presumed_homes(service, planned);
         homes.extend(self.homes(service, &incumbents));
-        layout(&service.name, &service.current.spec.placement, candidates, &incumbents, &homes, preferences)
+        (incumbents, homes)
     }
 
     /// Whether no member is known to place instances by the rules of 0.12.1.
     pub(crate) fn follows_plans(&self) -> bool {
-        let mut facts = self.nodes.members().keys().filter_map(|node| self.reports.facts(node));
-        !facts.any(|facts| Feature::PlannedPlacement.is_missing_from(&facts.version))
+        let mut older = self.reports.of_version(|version| Feature::PlannedPlacement.is_missing_from(version));
+        !older.any(|node| self.nodes.is_member(node))
     }
 
     /// Whether this node sees fewer than half of the members, and all of those place instances accordingly.
@@ -236,20 +294,27 @@ impl ClusterState {
             return Preferences::default();
         }
         let group = |node: &NodeKey| {
-            Some((*node, self.reports.facts(node)?.labels.get(service.current.spec.spread.as_ref()?)?))
+            let label = service.current.spec.spread.as_ref()?;
+            Some((*node, self.reports.facts(node)?.labels.get(label)?.clone()))
         };
-        let groups = self.nodes.members().keys().filter_map(group);
+        let groups = self.nodes.members().keys().filter_map(group).collect();
+        Preferences { groups, is_minority: self.is_minority(), ..self.preferences_of_instances(service) }
+    }
+
+    /// The preferences that concern only the nodes with the service's instances.
+    fn preferences_of_instances(&self, service: &Service) -> Preferences {
+        if !service.is_spread() || !self.follows_plans() {
+            return Preferences::default();
+        }
         let ready = self.reports.reports(&service.name).flat_map(|(node, report)| {
             let is_ready = |one: &&InstanceReport| one.ready && one.state() == State::Running;
             report.instances.iter().filter(is_ready).map(|one| (one.index, *node))
         });
         Preferences {
-            groups: groups.map(|(node, value)| (node, value.clone())).collect(),
             planned: service.current.revision.places.iter().flat_map(|places| places.destinations()).collect(),
             leaving: self.leaving(service),
             ready: ready.collect(),
-            awaited: BTreeSet::new(),
-            is_minority: self.is_minority(),
+            ..Preferences::default()
         }
     }
 

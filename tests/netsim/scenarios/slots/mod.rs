@@ -1,12 +1,14 @@
 //! Cron slots, each of which has exactly one run.
 
 mod apps;
+mod capacity;
 mod clocks;
 mod handovers;
 mod jobs;
 mod large;
 mod members;
 mod notifications;
+mod one_of_many;
 mod outages;
 mod plans;
 mod policies;
