@@ -1,8 +1,8 @@
 //! State shared by all blob transfers between this node and other members, in both directions. Shell.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -48,6 +48,7 @@ pub struct Exchange {
     inputs: EventSender<BlobEvent>,
     received: AtomicU64,
     under_way: Mutex<BTreeMap<BlobHash, UnderWay>>,
+    uploads: Mutex<BTreeMap<BlobHash, Weak<Part>>>,
     small_fetches: Semaphore,
     large_fetches: Semaphore,
 }
@@ -91,6 +92,7 @@ impl Exchange {
             inputs,
             received: AtomicU64::new(0),
             under_way: Mutex::default(),
+            uploads: Mutex::default(),
             small_fetches: Semaphore::new(FETCHES_MAX),
             large_fetches: Semaphore::new(FETCHES_MAX),
         })
@@ -263,6 +265,19 @@ impl Exchange {
         if let Some(fetch) = self.under_way.lock().get_mut(&part.manifest().hash()) {
             fetch.part = Some(part.clone());
         }
+    }
+
+    /// Lets members fetch from a part while a user uploads it, and tells the engine.
+    pub async fn share_upload(&self, part: &Arc<Part>) {
+        let (hash, size) = (part.manifest().hash(), part.manifest().size());
+        self.uploads.lock().retain(|_, part| part.strong_count() > 0);
+        self.uploads.lock().insert(hash, Arc::downgrade(part));
+        self.report(BlobEvent::UploadBegun(hash, size)).await;
+    }
+
+    /// The part that a user is uploading.
+    pub(crate) fn upload(&self, hash: &BlobHash) -> Option<Arc<Part>> {
+        self.uploads.lock().get(hash)?.upgrade()
     }
 
     /// Returns the part that a peer may fetch from, and adds the peer as a source for this node.

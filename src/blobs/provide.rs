@@ -1,4 +1,5 @@
-//! Serves pieces to any member that knows the hash: from complete blobs as a seed, from parts as a peer. Shell.
+//! Serves pieces to any member that knows the hash: from complete blobs and uploads as a seed, from other parts as a
+//! peer. Shell.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +15,7 @@ use narun_sys::blocking;
 
 use crate::exchange::Exchange;
 use crate::frames::{self, frame, invalid};
-use crate::manifest::piece_range;
+use crate::manifest::{piece_count, piece_range};
 use crate::part::read_onto;
 use crate::store::BlobStore;
 use crate::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome, is_offer_urgent};
@@ -32,7 +33,10 @@ pub(crate) async fn answer(
     let (mut reader, mut writer) = tokio::io::split(stream);
     let reply = match timeout(TAKER_STALL_MAX, frames::read(&mut reader)).await?? {
         Some(Request::Describe(hash)) => {
-            let manifest = exchange.examine(hash, move |store| Some(store.manifest(&hash).ok()?.encode())).await;
+            let manifest = match exchange.upload(&hash) {
+                Some(part) => Some(part.manifest().encode()),
+                None => exchange.examine(hash, move |store| Some(store.manifest(&hash).ok()?.encode())).await,
+            };
             manifest.map(|bytes| [frame(&Reply::Manifest(bytes.len() as u32)), bytes].concat())
         }
         Some(Request::Join(hash)) => match Provider::open(&exchange, taker, hash).await {
@@ -52,26 +56,22 @@ struct Provider<'a> {
     hash: BlobHash,
     size: u64,
     file: Arc<File>,
-    role: Role,
-}
-
-enum Role {
-    Seed,
-    /// Watches the set of verified pieces.
-    Peer(watch::Receiver<PieceSet>),
+    is_seed: bool,
+    /// The verified pieces of a part. `None` for a complete blob.
+    here: Option<watch::Receiver<PieceSet>>,
 }
 
 impl<'a> Provider<'a> {
     async fn open(exchange: &'a Exchange, taker: NodeKey, hash: BlobHash) -> Option<(Self, Welcome)> {
-        let provider = |file, size, role| Self { exchange, taker, hash, size, file: Arc::new(file), role };
-        if let Some(part) = exchange.trade_with(taker, &hash) {
-            let peer = provider(part.file().ok()?, part.manifest().size(), Role::Peer(part.here()));
-            return Some((peer, Welcome::default()));
-        }
-        let (file, size) = exchange.examine(hash, move |store| store.open_whole(&hash)).await.ok()?;
-        let seed = provider(file, size, Role::Seed);
-        let welcome = seed.seeding(|seeding| seeding.join(taker));
-        Some((seed, welcome))
+        let fetched = exchange.trade_with(taker, &hash);
+        let is_seed = fetched.is_none();
+        let ((file, size), here) = match fetched.or_else(|| exchange.upload(&hash)) {
+            Some(part) => ((part.file().ok()?, part.manifest().size()), Some(part.here())),
+            None => (exchange.examine(hash, move |store| store.open_whole(&hash)).await.ok()?, None),
+        };
+        let provider = Self { exchange, taker, hash, size, file: Arc::new(file), is_seed, here };
+        let welcome = if is_seed { provider.seeding(|seeding| seeding.join(taker)) } else { Welcome::default() };
+        Some((provider, welcome))
     }
 
     /// Serves requests until the member closes the stream. The member may stay idle as long as other nodes supply it.
@@ -87,7 +87,8 @@ impl<'a> Provider<'a> {
         let mut replies = requests.map_ok(|request| self.reply_to(request)).try_buffered(REQUESTS_AT_ONCE).boxed();
         let (mut bytes, mut offered) = (frame(&Reply::Welcome(welcome)), PieceSet::default());
         loop {
-            let offer = self.offer();
+            let here = self.here.as_ref().map(|here| here.borrow().clone());
+            let offer = self.offer(here.as_ref());
             if offer != offered {
                 bytes.extend(frame(&Reply::Offer(offer.clone())));
                 offered = offer;
@@ -98,7 +99,7 @@ impl<'a> Provider<'a> {
                     Some(reply) => reply?,
                     None => return Ok(()),
                 },
-                () = self.has_more_than(&offered) => Vec::new(),
+                more = self.has_more_than(here.as_ref()) => more.map(|()| Vec::new())?,
             };
         }
     }
@@ -116,10 +117,8 @@ impl<'a> Provider<'a> {
             Request::Describe(_) | Request::Join(_) => return Err(invalid("a stream cannot name a second blob")),
         };
         let len = portion.checked_len(self.size).ok_or_else(|| invalid("byte range is outside the blob"))?;
-        let is_granted = match &self.role {
-            Role::Seed => self.seeding(|seeding| seeding.grants(portion.piece, insists)),
-            Role::Peer(here) => here.borrow().contains(portion.piece),
-        };
+        let is_here = self.here.as_ref().is_none_or(|here| here.borrow().contains(portion.piece));
+        let is_granted = is_here && (!self.is_seed || self.seeding(|seeding| seeding.grants(portion.piece, insists)));
         if !is_granted {
             return Ok(frame(&Reply::Declined(portion.piece)));
         }
@@ -132,24 +131,27 @@ impl<'a> Provider<'a> {
         .await
     }
 
-    fn offer(&self) -> PieceSet {
-        match &self.role {
-            Role::Seed => self.seeding(|seeding| seeding.offer(self.taker)),
-            Role::Peer(here) => here.borrow().clone(),
+    fn offer(&self, here: Option<&PieceSet>) -> PieceSet {
+        match (self.is_seed.then(|| self.seeding(|seeding| seeding.offer(self.taker))), here) {
+            (Some(unsent), Some(here)) => unsent.intersection(here),
+            (unsent, here) => unsent.or_else(|| here.cloned()).unwrap_or_default(),
         }
     }
 
-    /// Waits until a new offer is worth a separate message. A seed's offer only shrinks.
-    async fn has_more_than(&self, offered: &PieceSet) {
-        if let Role::Peer(here) = &self.role {
-            let mut here = here.clone();
+    /// Waits until enough pieces have arrived since `seen` for an offer in a separate message. Fails if an upload has
+    /// ended early, because members never give up on a seed.
+    async fn has_more_than(&self, seen: Option<&PieceSet>) -> io::Result<()> {
+        if let Some((mut here, seen)) = self.here.clone().zip(seen) {
             // Either result means that the wait is over.
-            drop(timeout(OFFER_EVERY, here.wait_for(|here| is_offer_urgent(self.size, offered, here))).await);
-            if here.wait_for(|here| here != offered).await.is_ok() {
-                return;
+            drop(timeout(OFFER_EVERY, here.wait_for(|here| is_offer_urgent(self.size, seen, here))).await);
+            if here.wait_for(|here| here != seen).await.is_ok() {
+                return Ok(());
+            }
+            if self.is_seed && seen.len() < piece_count(self.size) {
+                return Err(io::Error::other("the upload has ended early"));
             }
         }
-        std::future::pending::<()>().await;
+        std::future::pending().await
     }
 
     fn seeding<T>(&self, work: impl FnOnce(&mut Seeding) -> T) -> T {
@@ -160,7 +162,7 @@ impl<'a> Provider<'a> {
 impl Drop for Provider<'_> {
     fn drop(&mut self) {
         let mut seedings = self.exchange.seedings.lock();
-        if matches!(self.role, Role::Seed) && seedings.get_mut(&self.hash).is_some_and(|one| one.leave(self.taker)) {
+        if self.is_seed && seedings.get_mut(&self.hash).is_some_and(|one| one.leave(self.taker)) {
             seedings.remove(&self.hash);
         }
     }

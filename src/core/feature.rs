@@ -125,6 +125,8 @@ pub enum Feature {
     TokenLimits,
     /// Earlier versions would run the program of the service, and cannot forward ports.
     OneOffs,
+    /// A node fetches a binary while it is being uploaded.
+    Prefetch,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -184,6 +186,7 @@ impl Feature {
             | Self::SafeDeploys
             | Self::ExecUser
             | Self::OneOffs
+            | Self::Prefetch
             | Self::TokenLimits
             | Self::KeyRotation
             | Self::IngressSetting

@@ -43,6 +43,12 @@ impl Blobs {
         self.stores.shell.exchange()
     }
 
+    async fn begin(&self, manifest: Manifest) -> Result<Arc<Part>, Refusal> {
+        let part = self.exchange().store().open_part(manifest).await.map_err(Refusal::unavailable)?;
+        self.exchange().share_upload(&part).await;
+        Ok(part)
+    }
+
     fn store_max(&self) -> Option<u64> {
         self.exchange().limits().store_max()
     }
@@ -107,7 +113,7 @@ impl BlobBackend for Blobs {
                 return Ok(None);
             }
             if self.store_max().is_none() {
-                return store.open_part(manifest).await.map(Some).map_err(Refusal::unavailable);
+                return self.begin(manifest).await.map(Some);
             }
             let mut arriving = self.arriving.lock().await;
             arriving.retain(|other, part| *other != hash && part.strong_count() > 0);
@@ -115,7 +121,7 @@ impl BlobBackend for Blobs {
             if manifest.size() > space {
                 return Err(self.refusal(BlobError::TooLong(space)));
             }
-            let part = store.open_part(manifest).await.map_err(Refusal::unavailable)?;
+            let part = self.begin(manifest).await?;
             arriving.insert(hash, Arc::downgrade(&part));
             Ok(Some(part))
         })

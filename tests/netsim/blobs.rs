@@ -221,6 +221,7 @@ impl Shelf {
             BlobEvent::FetchFailed(hash, reason) => format!("cannot fetch {}: {reason}", hash.short()),
             BlobEvent::Unpacked(hash) => format!("unpacked {}", hash.short()),
             BlobEvent::Executable(hash) => format!("executable {}", hash.short()),
+            BlobEvent::UploadBegun(hash, _) => format!("upload of {}", hash.short()),
             BlobEvent::Lost(hash) => format!("lost {}", hash.short()),
             BlobEvent::ExecutableFailed(hash, reason) => format!("no executable {}: {reason}", hash.short()),
             BlobEvent::BuildStored(attempt, stored) => format!("build of {attempt}: {stored:?}"),

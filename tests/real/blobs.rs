@@ -5,6 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use narun_blobs::manifest::Manifest;
+use narun_client::Client;
 
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
 
@@ -114,6 +118,25 @@ fn a_transfer_continues_elsewhere_when_its_source_dies() {
     let files: Vec<_> = fs::read_dir(cluster[3].layout.executables()).unwrap().map(|e| e.unwrap().path()).collect();
     assert_eq!(files.len(), 1);
     assert!(fs::read(&files[0]).unwrap() == content, "every byte is right");
+}
+
+#[test]
+fn a_node_that_will_run_a_binary_begins_to_fetch_it_with_the_upload() {
+    let cluster = Cluster::start(2);
+    let content = program_of(4 * MIB, 1);
+    let program = cluster.file("large", &content);
+    let deploy = |option| cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--node", "n2", &program, option]);
+    let (client, runtime) = (Client::new(cluster[0].data_dir().join("narun.sock"), WAIT_MAX), Runtime::new().unwrap());
+    let parts = || fs::read_dir(cluster[1].layout.blobs().join("parts")).unwrap().count();
+    // Repeated until n1 knows the version of n2.
+    eventually("n2 to wait for the first piece", || {
+        deploy("--dry-run");
+        runtime.block_on(client.begin_upload(Manifest::of(&content[..]).unwrap().encode())).unwrap();
+        (parts() == 1).then_some(())
+    });
+    deploy("--wait");
+    assert_eq!((cluster[0].running("web", 1)[0].node.as_str(), parts()), ("n2", 0));
+    assert!(usage(&cluster[1], "received") < 5 * MIB);
 }
 
 /// Returns the total size of the files under `folder`.

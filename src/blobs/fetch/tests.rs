@@ -349,3 +349,59 @@ async fn the_shell_reports_what_has_become_of_each_request() {
     );
     assert!(!executable.exists());
 }
+
+/// Stores these pieces of `bytes` in a part, as an upload does.
+async fn upload(part: &Arc<Part>, bytes: &[u8], pieces: std::ops::Range<u32>) {
+    for portion in pieces.map(|piece| part.wanted(piece)) {
+        let content = bytes[portion.ranges[0].start as usize..portion.ranges[0].end as usize].to_vec();
+        part.accept(portion, content).await.unwrap();
+    }
+}
+
+async fn until_percent(node: &Node, hash: BlobHash, percent: u32) {
+    let reached = async {
+        while node.exchange.fetching().get(&hash) != Some(&percent) {
+            sleep(TICK).await;
+        }
+    };
+    timeout(PATIENCE, reached).await.unwrap();
+}
+
+#[tokio::test]
+async fn members_share_an_upload_while_it_arrives() {
+    let [holder, one, other] = members([Trick::None; 3]).await;
+    let bytes = noise(4 * MIB, 1);
+    let part = holder.store().open_part(Manifest::of(&bytes[..]).unwrap()).await.unwrap();
+    holder.exchange.share_upload(&part).await;
+    let uploading = async {
+        until_percent(&one, BlobHash::of(&bytes), 0).await;
+        upload(&part, &bytes, 0..32).await;
+        for node in [&one, &other] {
+            until_percent(node, BlobHash::of(&bytes), 50).await;
+        }
+        upload(&part, &bytes, 32..64).await;
+        assert!(part.finish().await.unwrap());
+    };
+    let from = [&holder];
+    let (first, second, ()) = tokio::join!(one.fetches(&bytes, &from), other.fetches(&bytes, &from), uploading);
+    assert!(first.is_ok() && second.is_ok());
+    assert!(one.exchange.traffic().sent + other.exchange.traffic().sent >= 64 << 10, "they have traded pieces");
+}
+
+#[tokio::test]
+async fn the_fetch_of_an_abandoned_upload_fails_and_keeps_its_pieces() {
+    let [holder, taker] = members([Trick::None; 2]).await;
+    let bytes = noise(4 * MIB, 1);
+    let part = holder.store().open_part(Manifest::of(&bytes[..]).unwrap()).await.unwrap();
+    holder.exchange.share_upload(&part).await;
+    upload(&part, &bytes, 0..48).await;
+    let abandoning = async {
+        until_percent(&taker, BlobHash::of(&bytes), 75).await;
+        drop(part);
+    };
+    let from = [&holder];
+    let (fetched, ()) = tokio::join!(taker.fetches(&bytes, &from), abandoning);
+    assert!(matches!(fetched.unwrap_err()[..], [(_, Fault::Broken(_))]));
+    holder.holds(&bytes).await;
+    assert!(taker.fetches(&bytes, &from).await.unwrap() < 2 * MIB);
+}

@@ -630,7 +630,7 @@ impl Package {
             file.seek(SeekFrom::Start(at))?;
             copy(Read::take(&*file, len), sink)
         });
-        match (Sending { name: &key.short(), hash: key, size: len, source }).send(client).await? {
+        match (Sending { name: &key.short(), hash: key, size: len, source, manifest: None }).send(client).await? {
             true => Ok(()),
             false => Err(Failure::failed(format!("the blob {hash} in the export is corrupt"))),
         }

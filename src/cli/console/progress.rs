@@ -1,6 +1,6 @@
 //! A progress bar for transfers that take longer than a second, shown only on a terminal. Shell.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -46,6 +46,11 @@ impl Progress {
         self.bar.inc(bytes as u64);
     }
 
+    /// A reader that advances the bar.
+    pub(crate) fn reading(&self, reader: impl Read) -> impl Read {
+        Counted(reader, self)
+    }
+
     /// Returns once no bytes have been sent for `span`.
     pub(crate) async fn stalls_for(&self, span: Duration) {
         const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,5 +68,13 @@ impl Progress {
     /// Clears the bar.
     pub(crate) fn done(&self) {
         self.bar.finish_and_clear();
+    }
+}
+
+struct Counted<'a, R>(R, &'a Progress);
+
+impl<R: Read> Read for Counted<'_, R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.0.read(bytes).inspect(|len| self.1.sent(*len))
     }
 }

@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use narun_blobs_core::manifest::Manifest;
 use narun_core::ids::BlobHash;
 use narun_core::permanent;
 use narun_core::platform::Platform;
@@ -13,6 +15,7 @@ use narun_spec::platform::{HEAD_LEN, PlatformError, detect};
 use super::send::check_size;
 use super::upload::Content;
 use crate::console::failure::Failure;
+use crate::console::progress::Progress;
 
 /// An inspected binary.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +29,7 @@ pub(crate) struct Binary {
     pub(crate) size: u64,
     /// The first line of a script.
     pub(crate) first_line: Option<String>,
+    pub(crate) manifest: Option<Arc<Manifest>>,
 }
 
 impl Binary {
@@ -34,6 +38,7 @@ impl Binary {
         Content {
             modes: narun_folders::archive::Modes::Executable,
             mode: None,
+            manifest: self.manifest.clone(),
             path: self.path.clone(),
             file_name: self.file_name.clone(),
             is_folder: false,
@@ -99,18 +104,13 @@ fn look(path: &Path, has_interpreter: bool) -> Result<Binary, ShellError> {
     };
     let line = head.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"));
     let first_line = line.and_then(|line| Some(std::str::from_utf8(line).ok()?.trim_end().to_owned()));
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&head);
-    hasher.update_reader(&file).map_err(told)?;
     let file_name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    Ok(Binary {
-        path: path.to_owned(),
-        file_name,
-        platforms,
-        hash: BlobHash(*hasher.finalize().as_bytes()),
-        size: hasher.count(),
-        first_line,
-    })
+    let progress = Progress::new(&format!("reading {file_name}"), found.len());
+    let manifest = Manifest::of(progress.reading(head.as_slice().chain(file)));
+    progress.done();
+    let manifest = Arc::new(manifest.map_err(told)?);
+    let (hash, size) = (manifest.hash(), manifest.size());
+    Ok(Binary { path: path.to_owned(), file_name, platforms, hash, size, first_line, manifest: Some(manifest) })
 }
 
 #[cfg(test)]

@@ -113,7 +113,7 @@ impl Folder {
             let text = hash.to_string();
             let is_kept = kept.iter().flat_map(ImageRef::blobs).any(|(kept, _)| *kept == text);
             let is_there = is_kept && client.blob(hash).await?.is_some();
-            let sending = Sending { name: &self.image.file_name, hash, size, source };
+            let sending = Sending { name: &self.image.file_name, hash, size, source, manifest: None };
             if !is_there && !sending.send_as_part(client).await? {
                 let text = format!("{} changed while it was being uploaded; nothing was deployed", self.path.display());
                 return Err(Failure::failed(text).hint("try again once it has stopped changing"));

@@ -1,5 +1,6 @@
 //! Uploads the parts of a blob that a node lacks, and resumes after a broken connection. Shell.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -53,6 +54,8 @@ pub(crate) struct Sending<'a> {
     pub(crate) hash: BlobHash,
     pub(crate) size: u64,
     pub(crate) source: Source,
+    /// Saves a pass over the source.
+    pub(crate) manifest: Option<&'a Manifest>,
 }
 
 impl Sending<'_> {
@@ -68,7 +71,10 @@ impl Sending<'_> {
 
     async fn send_noting(&self, client: &Client, noted_len_min: u64) -> Result<bool, Failure> {
         check_size(self.size).map_err(Failure::failed)?;
-        let manifest = self.manifest().await.map_err(Failure::failed)?;
+        let manifest = match self.manifest {
+            Some(manifest) => Cow::Borrowed(manifest),
+            None => Cow::Owned(self.read_manifest().await.map_err(Failure::failed)?),
+        };
         if manifest.hash() != self.hash {
             return Ok(false);
         }
@@ -99,7 +105,7 @@ impl Sending<'_> {
         }
     }
 
-    async fn manifest(&self) -> io::Result<Manifest> {
+    async fn read_manifest(&self) -> io::Result<Manifest> {
         let (progress, source) = (Progress::new(&format!("reading {}", self.name), self.size), self.source.clone());
         let (mut content, mut builder) = (counted(written_by(move |sink| source(sink)), &progress), Builder::default());
         while let Some(bytes) = content.try_next().await? {

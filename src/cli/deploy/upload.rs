@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use narun_blobs_core::manifest::Manifest;
 use narun_client::{Client, ClientError};
 use narun_core::feature::Feature;
 use narun_core::ids::BlobHash;
@@ -44,6 +45,7 @@ pub(crate) struct Content {
     pub(crate) modes: Modes,
     /// The unusual mode of a single file, if modes are kept.
     pub(crate) mode: Option<u32>,
+    pub(crate) manifest: Option<Arc<Manifest>>,
 }
 
 impl Content {
@@ -106,6 +108,7 @@ impl Content {
             },
             left_out,
             modes,
+            manifest: None,
             mode: archive::unusual_mode(found.mode()).filter(|_| found.is_file() && modes == Modes::Unusual),
         })
     }
@@ -140,8 +143,9 @@ impl Content {
 
     /// Uploads the parts that the node lacks.
     pub(crate) async fn upload(&self, client: &Client) -> Result<(), Failure> {
-        let (shown, source) = (self.path.display(), self.source());
-        match (Sending { name: &self.file_name, hash: self.hash, size: self.size, source }).send(client).await {
+        let (shown, source, manifest) = (self.path.display(), self.source(), self.manifest.as_deref());
+        match (Sending { name: &self.file_name, hash: self.hash, size: self.size, source, manifest }).send(client).await
+        {
             Ok(true) => Ok(()),
             Ok(false) => {
                 Err(Failure::failed(format!("{shown} changed while it was being uploaded; nothing was deployed"))

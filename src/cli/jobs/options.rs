@@ -436,6 +436,7 @@ fn script_at(path: &Path) -> Result<Program, Failure> {
         platforms: vec![Platform::any()],
         hash: BlobHash::of(&text),
         size: text.len() as u64,
+        manifest: None,
         first_line: line.map(|line| String::from_utf8_lossy(line).trim_end().to_owned()),
     };
     Ok(Program::Text(binary, Bytes::from(text)))

@@ -252,6 +252,15 @@ pub enum Message {
         #[n(1)]
         renew: Vec<(NodeKey, u64)>,
     },
+    /// The sender is receiving the upload of a binary that the receiver is about to run.
+    #[n(20)]
+    Prefetch {
+        #[n(0)]
+        hash: BlobHash,
+        /// In bytes.
+        #[n(1)]
+        size: u64,
+    },
 }
 
 /// A tombstone, at the version that was purged.

@@ -146,7 +146,7 @@ pub struct EngineConfig {
     pub omits_watchdog_pid: bool,
 }
 
-/// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.
+/// The maximum number of members in a cluster. `docs/design/network.md` says what a higher one needs.
 pub const MEMBERS_MAX: usize = 300;
 
 /// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
@@ -228,7 +228,10 @@ impl Engine {
             Input::Blob(narun_blobs_core::event::BlobEvent::ArchiveStored(attempt, stored)) => {
                 self.archive_stored(attempt, stored, out);
             }
-            Input::Blob(event) => self.apply_blob(event),
+            Input::Blob(event) => {
+                self.components.dry_runs.prefetches.apply(&self.cluster, &event, out);
+                self.apply_blob(event);
+            }
             Input::Files(FilesEvent::Inspected { run, found }) => {
                 self.dirty.services.extend(self.cluster.instances.inspected(run, found));
             }

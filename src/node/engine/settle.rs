@@ -541,6 +541,7 @@ impl Engine {
             event => event,
         };
         let hash = match &event {
+            BlobEvent::UploadBegun(..) => return,
             BlobEvent::Holding(_) | BlobEvent::ArchiveStored(..) | BlobEvent::BuildStored(..) => None,
             BlobEvent::Stored(hash, _)
             | BlobEvent::Uploaded(hash, _)

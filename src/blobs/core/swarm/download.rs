@@ -147,6 +147,10 @@ struct Source {
     offered: PieceSet,
     /// Outstanding requests, with the times at which they were sent.
     asked: VecDeque<(u32, Duration)>,
+    /// The pieces that were requested although they were not offered.
+    insisted: PieceSet,
+    /// A seed declines even those requests while it is receiving an upload. They pause until this time.
+    insists_from: Duration,
     /// Where the search for the next piece starts. Nodes start at different positions and so request different pieces.
     start: u32,
     silent_since: Duration,
@@ -205,6 +209,9 @@ impl Download {
             }
             Event::Declined(piece) => {
                 source.asked.retain(|(asked, _)| *asked != piece);
+                if source.insisted.remove(piece) {
+                    source.insists_from = now + OVERDUE_MIN;
+                }
                 source.start = self.rng.random();
             }
             Event::Failed(fault) => {
@@ -289,6 +296,9 @@ impl Download {
                 source.silent_since = now;
             }
             source.asked.push_back((piece, now));
+            if insists {
+                source.insisted.insert(piece);
+            }
             if let Some(rate) = self.rate {
                 let cost = Duration::from_secs_f64(self.piece_len as f64 / rate as f64);
                 self.next_request = self.next_request.max(now.saturating_sub(2 * TICK)) + cost;
@@ -305,7 +315,8 @@ impl Download {
         let has_peers = self.sources.values().any(|other| !other.is_seed);
         // All peers together are slower than this source alone.
         let is_starved = !has_peers || now >= self.last_from_peer + source.pace();
-        (source.is_seed && is_starved).then(|| Some((self.best_of(now, source, &self.missing)?, true)))?
+        let insists = source.is_seed && is_starved && now >= source.insists_from;
+        insists.then(|| Some((self.best_of(now, source, &self.missing)?, true)))?
     }
 
     /// Returns the rarest of `pieces` that has not been requested or, failing that, an overdue piece if the source is

@@ -33,6 +33,10 @@ impl PieceSet {
         self.0.iter().all(|byte| *byte == 0)
     }
 
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.common(other, 0).collect()
+    }
+
     /// Iterates over the intersection, starting near `start` and wrapping around.
     pub(super) fn common<'a>(&'a self, other: &'a Self, start: u32) -> impl Iterator<Item = u32> + 'a {
         let len = self.0.len().min(other.0.len());

@@ -160,7 +160,7 @@ impl Copies {
                 self.executables.insert(hash, Executable::Ready);
             }
             BlobEvent::Unpacked(hash) => drop(self.unpacked.insert(hash, Some(now))),
-            BlobEvent::ArchiveStored(..) | BlobEvent::BuildStored(..) => {}
+            BlobEvent::UploadBegun(..) | BlobEvent::ArchiveStored(..) | BlobEvent::BuildStored(..) => {}
             BlobEvent::ExecutableFailed(hash, error) => {
                 let last = self.executables.get(&hash).map_or(Duration::ZERO, Executable::pause);
                 let pause = doubled(last, 1, EXECUTABLE_AGAIN_MAX).max(EXECUTABLE_AGAIN);

@@ -4,6 +4,7 @@ pub mod containers;
 pub(crate) mod copies;
 pub(crate) mod demand;
 pub mod names;
+pub(crate) mod prefetch;
 pub mod references;
 mod replicas;
 pub(crate) mod retention;

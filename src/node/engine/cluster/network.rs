@@ -173,6 +173,9 @@ impl Engine {
             Message::Try { id, revision, first_lines } => {
                 self.components.dry_runs.receive_try(&self.cluster, from, id, &revision, &first_lines, out);
             }
+            Message::Prefetch { hash, size } => {
+                self.components.dry_runs.prefetches.receive(&self.cluster, from, hash, size, out);
+            }
             Message::Tried { id, error } => self.components.dry_runs.receive_tried(&self.cluster, from, id, error),
         }
     }
@@ -539,8 +542,7 @@ impl ClusterState {
     }
 
     pub(super) fn has_members_without(&self, feature: Feature) -> bool {
-        let facts = self.nodes.members().keys().filter_map(|key| self.reports.facts(key));
-        facts.into_iter().any(|facts| !feature.is_in(&facts.version))
+        self.reports.of_version(|version| !feature.is_in(version)).any(|node| self.nodes.is_member(node))
     }
 }
 

@@ -580,7 +580,12 @@ pub(crate) fn stop_of(rev: &Rev) -> Stop {
 /// What a revision runs on this node, if anything. Prefers a binary built for this platform to one that runs anywhere.
 pub(crate) fn program_for<'a>(rev: &'a Rev, config: &EngineConfig) -> Option<Program<'a>> {
     let images = &rev.revision.images;
-    let exact = images.iter().find(|image| image.platform == config.platform);
-    let image = exact.or_else(|| images.iter().find(|image| image.platform.runs_on(&config.platform)));
+    let image = image_for(images, &config.platform);
     image.map(Program::Image).or_else(|| programs::of_host(&rev.spec, images).map(Program::Host))
+}
+
+/// The image that a node of this platform runs.
+pub(crate) fn image_for<'a>(images: &'a [Image], platform: &narun_core::platform::Platform) -> Option<&'a Image> {
+    let exact = images.iter().find(|image| image.platform == *platform);
+    exact.or_else(|| images.iter().find(|image| image.platform.runs_on(platform)))
 }

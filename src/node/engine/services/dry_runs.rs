@@ -22,6 +22,7 @@ use super::eligibility::Fit;
 use super::placement::Drain;
 use super::{Rev, Service, programs};
 use crate::ClusterState;
+use crate::blobs::prefetch::Prefetches;
 use crate::components::Component;
 use crate::effect::{Effect, Obstacle, Response};
 use crate::instances::launch::{Program, Start, program_for};
@@ -42,6 +43,7 @@ const FIRST_LINE_MAX: usize = 256;
 pub(crate) struct DryRuns {
     pending: BTreeMap<u64, DryRun>,
     here: BTreeMap<RunId, Asker>,
+    pub(crate) prefetches: Prefetches,
 }
 
 /// What a deploy would do, apart from starting instances.
@@ -126,6 +128,7 @@ impl DryRuns {
         if let Some(service) = service_of(&revision) {
             let (nodes, any_will_do) = cluster.would_run(&service);
             dry_run.any_of = any_will_do.then_some(nodes.len());
+            self.prefetches.expect(cluster, &revision.images, &nodes);
             for node in nodes {
                 if node == cluster.me {
                     let run = check_here(cluster, &service.current, &first_lines, out);
