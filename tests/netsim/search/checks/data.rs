@@ -55,7 +55,9 @@ struct Split {
 
 fn key(run: &Run, release: &Release, GivenVolume { id, path, is_shared, .. }: &GivenVolume) -> StoreKey {
     if *is_shared {
-        return (id.instance.service.to_string(), 0, path.clone(), None);
+        // Each part has its own data for a `VOLUME` of its image.
+        let part = if is_of_image(&id.name) { release.role.as_str() } else { "" };
+        return (format!("{} {part}", id.instance.service), 0, path.clone(), None);
     }
     let has_one_home = match &release.spec.placement {
         Placement::Cluster { .. } => true,
