@@ -22,6 +22,7 @@ use crate::ignored::Ignored;
 use crate::launch::{LaunchError, Start, calls_beside, capabilities_of, exit_with_report, run_order};
 use crate::network::{HandleCopy, NetworkHandle};
 use crate::program::Invocation;
+use crate::sandbox::chroot;
 use crate::sandbox::namespaces::User;
 use crate::sandbox::root::Scratch;
 use crate::sandbox::seccomp::Filter;
@@ -64,6 +65,8 @@ struct Order<'a> {
     network: Option<HandleCopy>,
     #[n(16)]
     is_init: bool,
+    #[n(17)]
+    chroot: Option<PathBuf>,
 }
 
 /// Sends a start on the keeper's end of its report socket. With the pipe `status`, the child becomes an init.
@@ -116,6 +119,7 @@ pub(super) fn send(start: &Start<'_>, status: Option<&OwnedFd>, socket: &Socket)
         scratch: scratch.map(|scratch| scratch.path().to_owned()),
         network: network.map(NetworkHandle::copy),
         is_init: status.is_some(),
+        chroot: chroot::root(),
     })?;
     let pipes = [stdout, stderr].into_iter().chain(stdin).chain(status).map(AsFd::as_fd);
     let closed_groups = closed_groups.and_then(|closed| closed.as_ref().ok().copied());
@@ -145,6 +149,7 @@ fn receive(socket: &Socket) -> io::Result<(Order<'static>, Vec<OwnedFd>)> {
 }
 
 fn run(order: Order<'_>, given: Vec<OwnedFd>, report: &OwnedFd, ignored: Ignored) -> Result<Infallible, LaunchError> {
+    order.chroot.into_iter().for_each(chroot::inherit);
     let (plan, mut given) = (&*order.plan, given.into_iter());
     // The kernel drops file descriptors that would exceed the limit.
     let mut next = || given.next().ok_or(LaunchError::Order(Errno::EMFILE.into()));

@@ -25,6 +25,16 @@ pub(crate) fn return_to(namespace: &File, root: &File) -> nix::Result<()> {
     Ok(())
 }
 
+/// The path that [`return_to`] has recorded.
+pub(crate) fn root() -> Option<PathBuf> {
+    ROOT.get().cloned()
+}
+
+/// Gives a child of the spawner the keeper's [`root`].
+pub(crate) fn inherit(root: PathBuf) {
+    ROOT.get_or_init(|| root);
+}
+
 /// Moves a child of the keeper into a mount namespace. A panic fails the start, which must not continue outside the
 /// chroot.
 pub(crate) fn enter_mounts(namespace: impl AsFd) -> nix::Result<()> {

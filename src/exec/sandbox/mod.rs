@@ -32,7 +32,7 @@
 //! seccomp filter) are applied where possible, and reported otherwise.
 
 pub(crate) mod beside;
-mod chroot;
+pub(crate) mod chroot;
 pub(crate) mod namespaces;
 
 pub(crate) mod cgroupfs;
