@@ -17,7 +17,7 @@ use crate::netns::{Namespace, Network};
 use crate::skip::skip;
 
 const HOST: &str = "shop.example.com";
-const DIRECTORY: &str = "https://127.0.0.1:14000/dir";
+const DIRECTORY: &str = "https://127.0.0.1:12000/dir";
 const MAC_KEY: &str = "bmFydW4tdGVzdHMtaGF2ZS10aGVpci1vd24tbWFjLWtleS0xMjM0NTY3OA";
 
 /// The port to which Pebble sends HTTP-01 requests. No proxy listens on it.
@@ -90,8 +90,9 @@ impl Pebble {
     fn start(cluster: &Cluster, seconds: u32, tls_port: u16, requires_account: bool) -> Self {
         let (own, key) = self_signed(cluster, "ec -pkeyopt ec_paramgen_curve:P-256", "IP:127.0.0.1");
         // Version 2.4 reads `certificateValidityPeriod`, and later ones read `profiles`.
+        // Its ports are below those that tests reserve for nodes.
         let config = json!({ "pebble": {
-            "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+            "listenAddress": "127.0.0.1:12000", "managementListenAddress": "127.0.0.1:12001",
             "certificate": own, "privateKey": key, "httpPort": HTTP_PORT, "tlsPort": tls_port,
             "certificateValidityPeriod": seconds, "profiles": { "default": { "validityPeriod": seconds } },
             "externalAccountBindingRequired": requires_account, "externalAccountMACKeys": { "kid": MAC_KEY },
@@ -109,8 +110,12 @@ impl Pebble {
         command.args(["-config", &cluster.file("pebble.json", config.to_string()), "-dnsserver", "127.0.0.1:8053"]);
         spawn(command.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_AUTHZREUSE", "100"));
         let fetch =
-            format!("-q -sf --noproxy * --cacert {} -o {} https://127.0.0.1:15000/roots/0", pebble.own, pebble.root);
-        eventually("Pebble to start", || output("curl", &fetch));
+            format!("-q -sf --noproxy * --cacert {} -o {} https://127.0.0.1:12001/roots/0", pebble.own, pebble.root);
+        eventually("Pebble to start", || {
+            let status = pebble.processes[1].try_wait().unwrap();
+            assert_eq!(status, None, "Pebble has exited: {}", pebble.log());
+            output("curl", &fetch)
+        });
         eventually("its DNS server to start", || TcpStream::connect("127.0.0.1:8053").ok());
         pebble
     }
@@ -243,7 +248,7 @@ fn a_rotation_revokes_and_closes_and_a_closed_account_is_replaced() {
         served(&cluster[0], &ingresses, &pebble.root, &first);
         let is_closed = || cluster[0].log().contains("agreed to close").then_some(());
         within(2 * WAIT_MAX, is_closed).expect("the account is closed a minute later");
-        let url = format!("https://127.0.0.1:15000/cert-status-by-serial/{first:0>16}");
+        let url = format!("https://127.0.0.1:12001/cert-status-by-serial/{first:0>16}");
         let status = output("curl", &format!("-q -sf --noproxy * --cacert {} {url}", pebble.own));
         assert!(status.as_ref().is_some_and(|it| it.contains("Revoked")), "{status:?}");
 
