@@ -59,7 +59,7 @@ APP: Expected = {
     "Ship a broken update": [(r"ModuleNotFoundError: .*sentry_sdk", 1), (r"^exit code 1$", 1)],
     "Roll back by hand": [
         (r"^shop-(web|worker|stats|db|redis) +service +v1 +ready ", 5),
-        (r"^3 +v3 .* rolled-back$", 1),
+        (r"^3 +v3 .* rolled-back ", 1),
     ],
     # The whole output: any error of curl, and any other status, would add a line.
     "Count the responses": [(r'\A( *\d+ {"greeting": "(Hello|Welcome)", "orders": 1} 200\n){2}\Z', 1)],

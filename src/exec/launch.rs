@@ -1,8 +1,9 @@
 //! The launch sequence: all steps between fork and exec. Shell.
 //!
 //! [`run_order`] runs in the keeper's child and defines the sequence; nothing else prepares an instance's process. The
-//! child is forked by the keeper's spawner, which is single-threaded, so it may allocate freely. Every step has its own error, which is sent to the
-//! keeper on the report socket. Exec closes that socket, which tells the keeper that the program is running.
+//! child is forked by the keeper's spawner, which is single-threaded, so it may allocate freely. Every step has its own
+//! error, which is sent to the keeper on the report socket. Exec closes that socket, which tells the keeper that the
+//! program is running.
 //!
 //! Where possible, the child [borrows](super::borrow) the keeper's memory and only [tries](try_order) the sequence. It
 //! then never blocks and reports no errors, because the keeper repeats any failed attempt in a fork. The sequence must
@@ -770,9 +771,9 @@ fn has_own_mounts(start: &Start<'_>) -> bool {
     start.spaces.contains(CloneFlags::CLONE_NEWNS)
 }
 
-/// Sets the requested open file limit, or restores the keeper's original limit. Until exec, a borrowing child has copies of
-/// all the keeper's file descriptors, which may exceed the limit. This step must therefore come after everything is
-/// opened.
+/// Sets the requested open file limit, or restores the keeper's original limit. Until exec, a borrowing child has
+/// copies of all the keeper's file descriptors, which may exceed the limit. This step must therefore come after
+/// everything is opened.
 fn open_files(start: &Start<'_>) -> Result<(), LaunchError> {
     let (soft, hard) = root::kernel::open_files(start.plan).map_or(start.open_files, |it| (it.soft, it.hard));
     let failed = |e: Errno| LaunchError::OpenFiles { wanted: hard, own: start.open_files.1, cause: e.into() };

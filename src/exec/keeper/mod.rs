@@ -1,8 +1,8 @@
 //! The keeper: a small process that owns all of a node's instances, so that they survive a restart of the node. Shell.
 //!
-//! It starts, reaps, copies output from pipes to logs, and keeps each exit status until the node acknowledges it. It has
-//! one thread and one event loop. It makes no decisions: it never restarts anything and knows no specifications. Its
-//! only action without a request is to stop, when its node stays away, the instances that other nodes take over.
+//! It starts, reaps, copies output from pipes to logs, and keeps each exit status until the node acknowledges it. It
+//! has one thread and one event loop. It makes no decisions: it never restarts anything and knows no specifications.
+//! Its only action without a request is to stop, when its node stays away, the instances that other nodes take over.
 //!
 //! *The table is the source of truth.* Every run is in it from before its fork until its acknowledgement, and repeated
 //! requests are answered from it. Instances die with the keeper: first processes have a parent-death signal, and the

@@ -147,7 +147,8 @@ impl Socket {
 }
 
 impl Socket {
-    /// Waits for the next message. Fails with `TimedOut` after `limit`, and with `UnexpectedEof` if the peer has closed.
+    /// Waits for the next message. Fails with `TimedOut` after `limit`, and with `UnexpectedEof` if the peer has
+    /// closed.
     pub(super) fn wait_for<T: for<'b> minicbor::Decode<'b, ()>>(
         &self,
         limit: Option<Duration>,

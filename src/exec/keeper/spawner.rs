@@ -2,9 +2,9 @@
 //! descriptors. Shell.
 //!
 //! A fork of the keeper would hold the secrets of other runs, and cost more with every run in the table. The spawner is
-//! a new execution of the keeper's binary, and never sees a plan. It receives only the flags of the fork, the cgroup and
-//! the child's end of the report socket, on which the child then waits for its [`order`]. With CLONE_PARENT, the child
-//! is the keeper's own.
+//! a new execution of the keeper's binary, and never sees a plan. It receives only the flags of the fork, the cgroup
+//! and the child's end of the report socket, on which the child then waits for its [`order`]. With CLONE_PARENT, the
+//! child is the keeper's own.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

@@ -307,7 +307,8 @@ impl ClusterState {
     }
 
     /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
-    /// command has succeeded, that of the healthy revision that a rollback returns to, and its own if it repeats either.
+    /// command has succeeded, that of the healthy revision that a rollback returns to, and its own if it repeats
+    /// either.
     pub(crate) fn newly_pre_deployed(&self, service: &Service, spec: &ServiceSpec, draft: &Draft) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
             Some(rev.id.number) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
