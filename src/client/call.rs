@@ -52,6 +52,16 @@ pub(crate) struct Call<Query, Body, Response> {
     types: PhantomData<fn(Query, Body) -> Response>,
 }
 
+/// A request that is ready to be sent. Without its types, the code that sends it exists once, not for each endpoint.
+type Untyped = Call<(), (), ()>;
+
+impl<Q, B, R> Call<Q, B, R> {
+    fn untyped(self) -> Untyped {
+        let Self { method, path, body, timeout, awaits, types: _ } = self;
+        Call { method, path, body, timeout, awaits, types: PhantomData }
+    }
+}
+
 /// How a request's timeout relates to the client's. The callers of the last two report progress themselves.
 #[derive(Clone, Copy)]
 enum Timeout {
@@ -128,8 +138,12 @@ impl Client {
 
     /// Sends a request and reads the whole response, within the timeout.
     pub(crate) async fn send<Q, B, R>(&self, call: Call<Q, B, R>) -> Result<(HeaderMap, Bytes), ClientError> {
+        self.send_untyped(call.untyped()).await
+    }
+
+    async fn send_untyped(&self, call: Untyped) -> Result<(HeaderMap, Bytes), ClientError> {
         // Boxed, because every command's future would otherwise hold three of these.
-        let send_once = |call| Box::pin(self.send_once::<Q, B, R>(call));
+        let send_once = |call| Box::pin(self.send_once(call));
         match &self.following {
             Some(following) if call.method == Method::GET => {
                 let Call { method, path, timeout, awaits, types, .. } = call;
@@ -149,7 +163,7 @@ impl Client {
         }
     }
 
-    async fn send_once<Q, B, R>(&self, call: Call<Q, B, R>) -> Result<(HeaderMap, Bytes), ClientError> {
+    async fn send_once(&self, call: Untyped) -> Result<(HeaderMap, Bytes), ClientError> {
         let (timeout, awaits) = (call.timeout, call.awaits);
         let read = async {
             let mut response = self.respond(call).await?;
@@ -164,11 +178,12 @@ impl Client {
         call: Call<Q, B, Lines<T>>,
         is_last: fn(&T) -> bool,
     ) -> Result<BoxStream<'static, Result<T, ClientError>>, ClientError> {
-        Ok(lines(self.limited(call.timeout, self.respond(call)).await?.into_body(), is_last))
+        Ok(lines(self.limited(call.timeout, self.respond(call.untyped())).await?.into_body(), is_last))
     }
 
     /// Downloads a resource, without a timeout.
     pub(crate) async fn content<Q>(&self, call: Call<Q, (), ()>) -> Result<Content, ClientError> {
+        let call = call.untyped();
         let response = self.reported_when_slow(call.timeout, Some("another node to send it"), self.respond(call));
         Ok(response.await?.into_body().into_data_stream().map_err(|error| io::Error::other(chain(&error))).boxed())
     }
@@ -210,7 +225,7 @@ impl Client {
     }
 
     /// Sends a request and returns the response. An error status becomes an error.
-    async fn respond<Q, B, R>(&self, call: Call<Q, B, R>) -> Result<Response<Incoming>, ClientError> {
+    async fn respond(&self, call: Untyped) -> Result<Response<Incoming>, ClientError> {
         let request = self.ask(call.method, &call.path).header(CONTENT_TYPE, "application/json");
         self.exchange(request.body(call.body?).map_err(broken)?).await
     }
