@@ -87,7 +87,8 @@ fn psql_and_pg_dump_reach_a_database_on_another_node_until_the_token_is_revoked(
 fn any_port_of_an_own_network_is_reached_and_only_a_whole_response_ends_cleanly() {
     in_own_network(&["busybox", "nft"], || {
         let cluster = Cluster::start(2);
-        let line = "busybox httpd -p 127.0.0.1:80 -h /etc; exec busybox nc -ll -p 7 -e busybox wc -c";
+        let line =
+            "busybox httpd -p 127.0.0.1:80 -h /etc; exec busybox nc -ll -p 7 -e sh -c 'echo; exec busybox wc -c'";
         let config = json!({ "Cmd": ["sh", "-c", line], "StopSignal": "SIGKILL" });
         TestImage::busybox().unwrap().config(config).load(&cluster[0], "localhost:1/app");
         let spec = cluster.file("app.yaml", "{name: app, tag: v1, image: 'localhost:1/app', nodes: [{name: n1}]}");
@@ -104,7 +105,14 @@ fn any_port_of_an_own_network_is_reached_and_only_a_whole_response_ends_cleanly(
         assert!(exchange(&web, b"GET /hostname HTTP/1.0\r\n\r\n").unwrap().ends_with("app-0\n"));
         assert_eq!(exchange(&count, &vec![7; 20 << 20]).unwrap().trim(), (20 << 20).to_string());
         // Many connections leave room for other sessions.
-        let mut open: Vec<TcpStream> = (0..110).map(|_| connect(&count)).collect();
+        let mut open = Vec::new();
+        for number in 0..110 {
+            open.push(connect(&count));
+            // `nc` has a backlog of one, so wait for its greeting.
+            if number < 100 {
+                open[number].peek(&mut [0]).unwrap();
+            }
+        }
         open.iter_mut().for_each(|stream| stream.write_all(b"x").unwrap());
         let processes = || {
             cluster[1].ok(&[
@@ -119,7 +127,7 @@ fn any_port_of_an_own_network_is_reached_and_only_a_whole_response_ends_cleanly(
         eventually("100 connections", || (processes() == "100\n").then_some(()));
         for mut stream in open {
             stream.shutdown(Shutdown::Write).unwrap();
-            assert_eq!(std::io::read_to_string(&mut stream).unwrap(), "1\n");
+            assert_eq!(std::io::read_to_string(&mut stream).unwrap(), "\n1\n");
         }
         assert_eq!(connect(&closed).read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
         cluster[1].run(&words("forward app")).refused(1, &[]);
