@@ -12,7 +12,7 @@ pub enum BlobEvent {
     Stored(BlobHash, u64),
     /// Like `Stored`, for a blob that a user uploaded, or would have uploaded had it not been present.
     Uploaded(BlobHash, u64),
-    /// A user has begun to upload this blob, and members can fetch its pieces as they arrive.
+    /// A user has started to upload this blob, and members can fetch its pieces as they arrive.
     UploadBegun(BlobHash, u64),
     /// This blob is no longer on the disk: it was corrupt or removed externally.
     Lost(BlobHash),

@@ -63,7 +63,7 @@ impl Prefetches {
         }
     }
 
-    /// Announces an upload that has begun, or notes the end of a prefetch.
+    /// Announces an upload that has started, or notes the end of a prefetch.
     pub(crate) fn apply(&mut self, cluster: &ClusterState, event: &BlobEvent, out: &mut Out) {
         match *event {
             BlobEvent::UploadBegun(hash, size) => {
