@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::feature::Feature;
-use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::ids::InstanceId;
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::ADDRESSES_MAX;
 use narun_crdt::doc_kind::DocKind;
@@ -303,10 +303,9 @@ impl ClusterState {
     /// Rejects a feature that some member does not support. That member would treat the whole specification as
     /// unreadable.
     pub(crate) fn all_know(&self, what: &str, feature: Feature) -> Result<(), Refusal> {
-        let is_older =
-            |key: &NodeKey| self.reports.facts(key).is_some_and(|facts| feature.is_missing_from(&facts.version));
-        let members = self.nodes.members().iter().filter(|(key, _)| is_older(key));
-        let older: Vec<String> = members.map(|(_, member)| format!("`{}`", member.name)).collect();
+        let older = self.reports.of_version(|version| feature.is_missing_from(version));
+        let older: Vec<String> =
+            older.filter_map(|key| Some(format!("`{}`", self.nodes.members().get(key)?.name))).collect();
         if older.is_empty() {
             return Ok(());
         }

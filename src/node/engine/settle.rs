@@ -210,6 +210,7 @@ impl Engine {
         }
         if changed || due || self.dirty.cluster {
             let availabilities = self.cluster.nodes.availabilities(self.cluster.now.mono);
+            let availabilities: Vec<_> = availabilities.map(|(key, available, boot)| (*key, available, boot)).collect();
             self.dirty.cluster |= availabilities != self.availabilities;
             self.availabilities = availabilities;
             // A suspicion is visible in the view but does not affect placement.

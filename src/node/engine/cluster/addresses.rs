@@ -73,7 +73,11 @@ impl Engine {
         out.put(Table::Meta, &row_key(&node), row(&addresses));
         self.reached_addresses.0.insert(node, addresses);
         // Make the transport dial this address first next time. Usually it already does.
-        self.settle_peers(out);
+        let peers = &self.cluster.peers;
+        let told = peers.binary_search_by_key(&node, |peer| peer.key).ok().map(|at| &peers[at].addresses);
+        if !told.is_some_and(|told| told.iter().eq(self.addresses_to_dial(&self.cluster.nodes.members()[&node]))) {
+            self.settle_peers(out);
+        }
     }
 
     /// Records a change of this host's addresses.

@@ -237,8 +237,8 @@ impl Nodes {
     }
 
     /// Each member's availability and highest boot counter.
-    pub fn availabilities(&self, now: Mono) -> Vec<(NodeKey, Availability, u64)> {
-        self.seen.iter().map(|(key, seen)| (*key, self.membership_proof_of(now, seen), seen.boot)).collect()
+    pub fn availabilities(&self, now: Mono) -> impl Iterator<Item = (&NodeKey, Availability, u64)> {
+        self.seen.iter().map(move |(key, seen)| (key, self.membership_proof_of(now, seen), seen.boot))
     }
 
     fn membership_proof_of(&self, now: Mono, seen: &Seen) -> Availability {

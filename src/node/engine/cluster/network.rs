@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
-use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::admission::{Admission, Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
 use narun_crdt::roster::{HashPart, Subject, Taken, record_key};
 use narun_gossip_core::event::NetworkEvent;
@@ -511,17 +511,20 @@ impl Engine {
         named.collect()
     }
 
-    /// All members and where to dial them. Uses their reported addresses, or those from their admission if they have
-    /// not reported yet.
+    /// All members and where to dial them.
     pub(crate) fn peers_now(&self) -> impl Iterator<Item = (NodeKey, Vec<&String>)> {
-        self.cluster.nodes.members().iter().map(|(key, member)| {
-            let welcomed = || self.welcomed.get(key).filter(|known| !known.is_empty());
-            let addresses = match self.cluster.reports.facts(key) {
-                Some(facts) => &facts.addresses,
-                None => welcomed().unwrap_or(&member.addresses),
-            };
-            (*key, to_dial(self.cluster.node_settings.addresses(key), self.reached_addresses.of(key), addresses))
-        })
+        self.cluster.nodes.members().values().map(|member| (member.key, self.addresses_to_dial(member)))
+    }
+
+    /// Uses the member's reported addresses, or those from its admission if it has not reported yet.
+    pub(super) fn addresses_to_dial<'a>(&'a self, member: &'a Admission) -> Vec<&'a String> {
+        let key = &member.key;
+        let welcomed = || self.welcomed.get(key).filter(|known| !known.is_empty());
+        let addresses = match self.cluster.reports.facts(key) {
+            Some(facts) => &facts.addresses,
+            None => welcomed().unwrap_or(&member.addresses),
+        };
+        to_dial(self.cluster.node_settings.addresses(key), self.reached_addresses.of(key), addresses)
     }
 }
 

@@ -109,7 +109,7 @@ impl ClusterState {
 
     /// Whether a member other than `node` can run a service now.
     fn has_other_node(&self, service: &Service, node: &NodeKey) -> bool {
-        self.eligible(service).iter().any(|other| other != node && self.is_up(other))
+        self.eligible(service).any(|other| other != *node && self.is_up(&other))
     }
 
     fn instances_on(&self, node: &NodeKey, how: NodeOperation) -> Vec<Consequence> {

@@ -187,8 +187,8 @@ impl ClusterState {
                 && self.nodes.members().get(node).is_some_and(|member| self.ineligible(&sample, node, member).is_none())
         };
         let can_some = self.nodes.members().keys().any(can);
-        let is_full = |node: &&NodeKey| self.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
-        let full = self.eligible(&sample).iter().filter(is_full).count();
+        let is_full = |node: &NodeKey| self.reports.facts(node).is_some_and(|facts| facts.is_disk_full);
+        let full = self.eligible(&sample).filter(is_full).count();
         (!can_some).then(|| match full {
             0 => self.obstacles(&sample, None),
             _ => "the disks of the nodes that can run it are full".to_owned(),

@@ -5,7 +5,8 @@
 //! leases spread evenly, and a node that joins or leaves moves only its share. A node without a session gets no lease,
 //! and the leader knows that better than gossip does, so nodes that are down are only sorted last here.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,9 +33,6 @@ use crate::{ClusterState, Engine};
 /// The maximum number of candidates per lease. The first with a session gets the lease, and the order is recomputed
 /// when one dies.
 const NODES_MAX: usize = 8;
-
-/// Among how many members a large cluster first looks for those candidates.
-const EXAMINED_MAX: usize = 2 * NODES_MAX;
 
 /// How many candidates keep the binary ready to run: one more than can be lost before it is fetched again.
 const READY_MAX: usize = 2;
@@ -181,15 +179,11 @@ impl Engine {
             let earlier = workflow.file.earlier.iter().cloned();
             let earlier =
                 earlier.map(|(at, it)| Deployed { at, timetable: Arc::new(it), is_per_node: false }).collect();
-            let members = self.cluster.nodes.members().iter().filter(|(key, member)| {
-                member.role.carries_work() && self.cluster.supports(key, Feature::UpgradedLedger)
-            });
-            let nodes = self
-                .cluster
-                .ranked(&name.to_service_name(), members.map(|(key, _)| (*key, false)))
-                .into_iter()
-                .take(NODES_MAX)
-                .collect();
+            let examine = |node: &NodeKey| {
+                let carries_work = self.cluster.nodes.members()[node].role.carries_work();
+                (carries_work && self.cluster.supports(node, Feature::UpgradedLedger)).then_some(false)
+            };
+            let nodes = self.cluster.ranked(&name.to_service_name(), examine).take(NODES_MAX).collect();
             Some(Wanted { nodes, since, slots, earlier, ..Wanted::default() })
         });
         let before = match &wanted {
@@ -291,39 +285,20 @@ impl ClusterState {
         let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
         match cron.scope {
             CronScope::Cluster => [(cron_job(None), wanted(self.first_eligible(service)))].into(),
-            CronScope::Node => {
-                self.eligible(service).into_iter().map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect()
-            }
+            CronScope::Node => self.eligible(service).map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
         }
     }
 
-    /// The first [`NODES_MAX`] of [`Self::eligible`]. In a large cluster, only the members with the best scores have to
-    /// be examined, unless too few of them are healthy.
     fn first_eligible(&self, service: &Service) -> Vec<NodeKey> {
-        let members = self.nodes.members();
-        if members.len() > EXAMINED_MAX {
-            let seed = seed_of(&service.name);
-            let mut best: Vec<(u64, &NodeKey)> = members.keys().map(|key| (score(seed, key), key)).collect();
-            best.select_nth_unstable(EXAMINED_MAX).0.sort_unstable();
-            let is_healthy = |key: &NodeKey| {
-                self.nodes.availability(self.now.mono, key) == Availability::Good
-                    && !self.is_avoided(service, key)
-                    && self.ineligible(service, key, &members[key]).is_none()
-            };
-            let best = best[..EXAMINED_MAX].iter().map(|(_, key)| **key);
-            let first: Vec<NodeKey> = best.filter(is_healthy).take(NODES_MAX).collect();
-            if first.len() == NODES_MAX {
-                return first;
-            }
-        }
-        self.eligible(service).into_iter().take(NODES_MAX).collect()
+        self.eligible(service).take(NODES_MAX).collect()
     }
 
     /// The members that can run a service and accept work, the preferred lease holder first.
-    pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
-        let members = self.nodes.members().iter();
-        let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
-        self.ranked(&service.name, members.map(|(key, _)| (*key, self.is_avoided(service, key))))
+    pub(crate) fn eligible<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = NodeKey> + 'a {
+        self.ranked(&service.name, |node| {
+            let is_eligible = self.ineligible(service, node, &self.nodes.members()[node]).is_none();
+            is_eligible.then(|| self.is_avoided(service, node))
+        })
     }
 
     fn is_avoided(&self, service: &Service, node: &NodeKey) -> bool {
@@ -335,19 +310,35 @@ impl ClusterState {
 
     /// The lease of a role that narun itself gives to one of these nodes.
     fn reserved_leases(&self, name: &ServiceName, candidates: Vec<NodeKey>) -> BTreeMap<LeaseKey, Wanted> {
-        let mut nodes = self.ranked(name, candidates.into_iter().map(|node| (node, false)));
-        nodes.truncate(NODES_MAX);
+        let candidates: BTreeSet<NodeKey> = candidates.into_iter().collect();
+        let nodes = self.ranked(name, |node| candidates.contains(node).then_some(false)).take(NODES_MAX).collect();
         let wanted = Some(Wanted { nodes, ..Wanted::default() }).filter(|wanted| !wanted.nodes.is_empty());
         wanted.map(|wanted| (LeaseKey::Singleton(name.clone()), wanted)).into_iter().collect()
     }
 
-    /// Orders candidates for a lease. Those that are down come last, after those that are marked as avoided.
-    fn ranked(&self, name: &ServiceName, nodes: impl Iterator<Item = (NodeKey, bool)>) -> Vec<NodeKey> {
+    /// Orders the candidates for a lease. `examine` tells whether a member is to be avoided, or returns `None` if it is
+    /// no candidate. Members that are down come last, after those to be avoided.
+    ///
+    /// A member is examined only when its turn comes, so the first few of a large cluster are cheap to find.
+    fn ranked<F>(&self, name: &ServiceName, examine: F) -> impl Iterator<Item = NodeKey> + use<'_, F>
+    where
+        F: Fn(&NodeKey) -> Option<bool>,
+    {
         let seed = seed_of(name);
-        let is_down = |key: &NodeKey| self.nodes.availability(self.now.mono, key) != Availability::Good;
-        let mut ranked: Vec<_> = nodes.map(|(key, avoided)| (is_down(&key), avoided, score(seed, &key), key)).collect();
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(.., key)| key).collect()
+        let members = self.nodes.availabilities(self.now.mono);
+        let mut waiting: BinaryHeap<_> = members
+            .map(|(key, availability, _)| Reverse((availability != Availability::Good, false, score(seed, key), key)))
+            .collect();
+        std::iter::from_fn(move || {
+            loop {
+                let Reverse((is_down, is_deferred, score, key)) = waiting.pop()?;
+                match examine(key) {
+                    Some(true) if !is_deferred => waiting.push(Reverse((is_down, true, score, key))),
+                    Some(_) => return Some(*key),
+                    None => {}
+                }
+            }
+        })
     }
 
     /// Whether a member has reported a version with the feature.

@@ -232,13 +232,13 @@ impl ClusterState {
             return (self.nodes.members().keys().filter(may).copied().collect(), true);
         }
         let nodes = match &service.current.spec.mode {
-            RunMode::Cron(cron) if cron.scope == CronScope::Node => self.eligible(service).into_iter().collect(),
+            RunMode::Cron(cron) if cron.scope == CronScope::Node => self.eligible(service).collect(),
             RunMode::Service if !service.current.spec.singleton => {
                 let assignments =
                     self.assignments_of(service).into_iter().filter(|assignment| assignment.withheld.is_none());
                 assignments.filter_map(|assignment| assignment.node).collect()
             }
-            _ => self.eligible(service).into_iter().take(1).collect(),
+            _ => self.eligible(service).take(1).collect(),
         };
         (nodes, false)
     }

@@ -650,7 +650,9 @@ mod tests {
         let mut disk = BTreeSet::new();
         a.deploy(&DB.replace("tag: v1", "tag: v1, singleton: true")).unwrap();
         obey(&mut a, &mut disk);
-        let eligible = |node: &Node| node.engine.cluster.eligible(node.engine.cluster.services.get(&db()).unwrap());
+        let eligible = |node: &Node| -> Vec<NodeKey> {
+            node.engine.cluster.eligible(node.engine.cluster.services.get(&db()).unwrap()).collect()
+        };
         assert_eq!(eligible(&a).len(), 2);
         let instance = InstanceId { service: db(), index: 0 };
         disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
