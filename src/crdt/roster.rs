@@ -230,6 +230,9 @@ pub struct Facts {
     /// A schedule of which the node holds the lease, and whose slots are decided up to this time in the future.
     #[n(19)]
     pub decided_ahead: Option<(ServiceName, Wall)>,
+    /// The node is a voter of the ledger, as far as it knows.
+    #[cbor(n(20), skip_if = "is_false")]
+    pub is_voter: bool,
 }
 
 /// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is

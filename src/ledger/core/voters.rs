@@ -28,6 +28,8 @@ pub struct Candidate {
     pub can_vote: bool,
     /// Whether the member is about to be removed.
     pub is_leaving: bool,
+    /// Whether the member reports that it is a voter. This only tells other nodes where to ask.
+    pub reports_vote: bool,
 }
 
 impl Candidate {
@@ -172,7 +174,7 @@ mod tests {
     }
 
     fn up(number: u8) -> Candidate {
-        Candidate { node: node(number), down_for: None, can_vote: true, is_leaving: false }
+        Candidate { node: node(number), down_for: None, can_vote: true, is_leaving: false, reports_vote: false }
     }
 
     fn leaving(number: u8) -> Candidate {
@@ -275,7 +277,7 @@ mod tests {
         let down_for = proptest::option::weighted(0.3, (0..200_u64).prop_map(Duration::from_secs));
         let is_leaving = proptest::bool::weighted(0.1);
         (down_for, proptest::bool::weighted(0.9), is_leaving).prop_map(move |(down_for, can_vote, is_leaving)| {
-            Candidate { node: node(number), down_for, can_vote, is_leaving }
+            Candidate { node: node(number), down_for, can_vote, is_leaving, reports_vote: false }
         })
     }
 

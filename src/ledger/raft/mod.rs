@@ -398,7 +398,11 @@ impl Shared {
                 Err(AskLeader(leader)) => leader.filter(|leader| *leader != self.own),
             };
             let others = self.others(leader);
-            let target = self.routes().next(&mut tried, leader, &others, Instant::now());
+            // A node whose requests are forwarded finds out with the status whether the leader is in reach. A renewal
+            // cannot afford the timeout.
+            let probed = || self.reported_voters().first().copied().filter(|_| matches!(question, Question::Status));
+            let first = leader.or_else(probed).filter(|first| *first != self.own);
+            let target = self.routes().next(&mut tried, first, &others, Instant::now());
             if let Some(to) = target {
                 let answered = self.ask_node(to, question, None, deadline);
                 let answered = match question {
@@ -640,11 +644,16 @@ impl Shared {
     /// that are up. In a large cluster, trying a member costs a new connection.
     fn others(&self, leader: Option<NodeKey>) -> Vec<NodeKey> {
         let is_other = |node: &NodeKey| *node != self.own;
-        let reported: Vec<NodeKey> = self.reported_voters().into_iter().filter(is_other).collect();
+        let mut reported: Vec<NodeKey> = self.reported_voters().into_iter().filter(is_other).collect();
+        let is_outside = !self.is_in_group(&self.own);
         let metrics = self.raft.metrics();
         let voters: Vec<NodeKey> = metrics.borrow_watched().membership_config.membership().voter_ids().collect();
         let members = self.members.borrow();
         let is_up = |node: &NodeKey| members.iter().any(|one| one.node == *node && one.down_for.is_none());
+        if is_outside && !reported.iter().any(is_up) {
+            // After a restart of the whole cluster, no other member could name the voters.
+            reported = members.iter().filter(|one| one.reports_vote).map(|one| one.node).filter(is_other).collect();
+        }
         let is_reported = reported.iter().any(is_up);
         let mut others = if is_reported { reported } else { voters.into_iter().filter(is_other).collect() };
         // Trying a node that is down costs a timeout.
@@ -652,9 +661,11 @@ impl Shared {
         if is_reported || (others.iter().any(|voter| Some(*voter) != leader) && !self.is_cut_off()) {
             return others;
         }
-        let up = members.iter().filter(|one| one.down_for.is_none()).map(|one| one.node).filter(is_other);
-        let more: Vec<NodeKey> = up.filter(|node| !others.contains(node)).collect();
-        others.extend(more);
+        let is_more = |one: &&Candidate| one.down_for.is_none() && is_other(&one.node) && !others.contains(&one.node);
+        let mut more: Vec<&Candidate> = members.iter().filter(is_more).collect();
+        // A request has time for a few dozen members. Each node starts after its own key, so that every one is asked.
+        more.sort_by_key(|one| (!one.reports_vote, one.node < self.own));
+        others.extend(more.into_iter().map(|one| one.node));
         others
     }
 

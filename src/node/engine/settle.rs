@@ -267,6 +267,7 @@ impl Engine {
             is_keeper_silent: self.cluster.runs.health.is_keeper_silent,
             leftover_runs: self.cluster.runs.health.leftovers.clone(),
             decided_ahead: self.cluster.runs.decided_ahead(),
+            is_voter: self.cluster.is_voter(),
         }
     }
 

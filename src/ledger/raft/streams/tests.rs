@@ -70,7 +70,13 @@ async fn three_nodes_agree_over_real_connections_and_files() {
         .collect();
     let members: Arc<[Candidate]> = nodes
         .iter()
-        .map(|node| Candidate { node: node.key, down_for: None, can_vote: true, is_leaving: false })
+        .map(|node| Candidate {
+            node: node.key,
+            down_for: None,
+            can_vote: true,
+            is_leaving: false,
+            reports_vote: false,
+        })
         .collect();
     for node in &nodes {
         node.transport.set_members(peers.clone());

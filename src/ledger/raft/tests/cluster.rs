@@ -252,6 +252,7 @@ impl TestCluster {
             node: node(number),
             down_for: host.down_since.map(|since| since.elapsed()),
             can_vote: true,
+            reports_vote: false,
             is_leaving: false,
         };
         let members = self.hosts.iter().enumerate().filter(|(_, host)| !host.is_removed);

@@ -63,7 +63,7 @@ impl SimCluster {
                 let down_for =
                     of.down_since.filter(|_| number != *other).map(|since| Duration::from_millis(self.now() - since));
                 let down_for = if is_reached { down_for } else { down_for.or(Some(Duration::ZERO)) };
-                Candidate { node: of.key, down_for, can_vote: true, is_leaving: false }
+                Candidate { node: of.key, down_for, can_vote: true, is_leaving: false, reports_vote: false }
             };
             process.ledger.members(members.iter().map(candidate).collect());
         }

@@ -73,6 +73,7 @@ struct ReportedMember {
     is_dead: bool,
     can_vote: bool,
     is_leaving: bool,
+    reports_vote: bool,
 }
 
 impl Default for Leases {
@@ -244,7 +245,8 @@ impl Engine {
             let down_since = self.cluster.nodes.down_since(node);
             let is_dead = down_since.is_some_and(|since| now.since(since) >= DEAD_FOR);
             let is_leaving = departing.contains(node);
-            ReportedMember { node: *node, down_since, is_dead, can_vote: self.cluster.can_vote(node), is_leaving }
+            let (can_vote, reports_vote) = (self.cluster.can_vote(node), self.cluster.reports_vote(node));
+            ReportedMember { node: *node, down_since, is_dead, can_vote, is_leaving, reports_vote }
         };
         let candidates: Vec<ReportedMember> = self.cluster.nodes.members().iter().map(known).collect();
         let waiting = candidates.iter().filter(|one| !one.is_dead).filter_map(|one| one.down_since);
@@ -257,6 +259,7 @@ impl Engine {
             down_for: one.down_since.map(|since| now.since(since)),
             can_vote: one.can_vote,
             is_leaving: one.is_leaving,
+            reports_vote: one.reports_vote,
         });
         out.act(Effect::Candidates(told.collect()));
         self.cluster.leases.candidates = candidates;
@@ -349,6 +352,18 @@ impl ClusterState {
     /// Whether every member has reported a version with the feature.
     pub(crate) fn all_support(&self, feature: Feature) -> bool {
         self.nodes.members().keys().all(|node| self.supports(node, feature))
+    }
+
+    /// Whether this node is a voter. Until the ledger has told this process, its last report stands.
+    pub(crate) fn is_voter(&self) -> bool {
+        match &self.runs.standing.voters {
+            voters if voters.is_empty() => self.reports_vote(&self.me),
+            voters => voters.contains(&self.me),
+        }
+    }
+
+    fn reports_vote(&self, node: &NodeKey) -> bool {
+        self.reports.facts(node).is_some_and(|facts| facts.is_voter)
     }
 
     /// What a member needs in order to read the ledger's log.

@@ -321,7 +321,9 @@ impl Engine {
             }
             LedgerEvent::Update => self.cluster.runs.runner.has_updates(),
             LedgerEvent::Status(standing) => {
+                let was_voter = self.cluster.is_voter();
                 self.cluster.runs.standing = standing;
+                self.dirty.cluster |= self.cluster.is_voter() != was_voter;
                 self.dirty.problems = true;
             }
             LedgerEvent::RolledBack(is_rolled_back) => {

@@ -30,6 +30,12 @@ const BINARIES: usize = 10;
 /// The limit on the delay of a slot.
 const LATE_MAX: Duration = Duration::from_secs(2);
 
+/// How long after the services the ledger may take to serve all nodes again.
+const LEDGER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The limit on the connections of a node that does not vote. A search for the ledger among the members exceeds it.
+const CONNECTIONS_MAX: usize = 40;
+
 pub(super) fn deployment(number: usize) -> Deployment {
     let service = Deployment::new(&format!("s{number}"), &format!("m{}", number / 2 % BINARIES), anywhere(1));
     if number.is_multiple_of(2) {
@@ -51,6 +57,11 @@ fn works(world: &World, services: usize) -> Result<(), String> {
         return Err(format!("{} instances run", names.len()));
     }
     members_see_one_another(world, &[])
+}
+
+fn reach_ledger(world: &World) -> Result<(), String> {
+    let waiting = world.up().into_iter().find(|host| !world.view(*host).is_ledger_upgraded);
+    waiting.map_or(Ok(()), |host| Err(format!("n{host} has no session")))
 }
 
 async fn deploy_all(world: &mut World, services: usize) {
@@ -100,11 +111,19 @@ fn a_cluster_forms_at_once_is_filled_loses_power_and_rests() {
             host.start().await;
         }
         let took = until(&mut world, REST, "all services run again", |world| works(world, services)).await;
+        let reached = until(&mut world, LEDGER_WITHIN, "all nodes reach the ledger", reach_ledger).await;
         until_voters(&mut world, 5).await;
-        eprintln!("after a power cut they run again after {took:?}");
+        eprintln!("after a power cut they run again after {took:?}, and all reach the ledger {reached:?} later");
+        let voters: BTreeSet<NodeKey> = (0..hosts).flat_map(|host| standing(&world, host).voters).collect();
+        for host in world.hosts.iter().filter(|host| !voters.contains(&host.key)) {
+            let connections = world.fabric.connected_to(host.key).len();
+            assert!(connections <= CONNECTIONS_MAX, "{} has {connections} connections", host.name);
+        }
 
         // Slots that were due around the power cut may be late.
         world.run_for(Duration::from_secs(30)).await;
+        let leader = (0..hosts).find_map(|host| standing(&world, host).leader).unwrap();
+        assert_eq!(world.fabric.connected_to(leader).len(), hosts - 1, "no requests are forwarded");
         let (from, before) = (world.stamps.now(), world.fabric.bytes());
         while world.stamps.now() < from + idle + LATE_MAX {
             world.run_for(Duration::from_secs(10)).await;
