@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use narun_blobs::event::BlobEvent;
+use narun_blobs::manifest::PIECE_LEN_MAX;
 use narun_blobs::plan::{Sweep, Urgency};
 use narun_core::ids::{BlobHash, NodeKey, RunId};
 use narun_core::layout::Layout;
@@ -23,6 +24,9 @@ use crate::trace::Trace;
 
 /// Bandwidth between two hosts: 100 Mbit/s.
 const BYTES_PER_MS: u64 = 12_500;
+
+/// Bandwidth of an upload: 1 Gbit/s.
+const UPLOAD_BYTES_PER_MS: u64 = 125_000;
 
 /// A fetch checks after each piece of this size that its source is still reachable.
 const PIECE_LEN: u64 = 1 << 18;
@@ -49,6 +53,8 @@ struct State {
     executables: BTreeSet<BlobHash>,
     /// How much of a blob has been fetched and verified.
     parts: BTreeMap<BlobHash, u64>,
+    /// Blobs that a client is sending. Other hosts can fetch them already.
+    uploading: BTreeSet<BlobHash>,
     /// Active fetches, with their untried sources.
     fetching: BTreeMap<BlobHash, Vec<NodeKey>>,
     node: Option<Node>,
@@ -87,6 +93,7 @@ impl Shelf {
         let holding = state.whole.iter().map(|(hash, size)| (*hash, *size)).collect();
         outbox.put(Input::Blob(BlobEvent::Holding(holding)));
         state.fetching.clear();
+        state.uploading.clear();
         state.node = Some(Node { outbox, inputs });
     }
 
@@ -106,6 +113,12 @@ impl Shelf {
     pub(crate) async fn import(&self, hash: BlobHash, size: u64) {
         for part in crate::releases::parts(hash) {
             self.import_one(part.hash, part.size).await;
+        }
+        if size > PIECE_LEN_MAX && !self.holds(&hash) {
+            self.lock().uploading.insert(hash);
+            self.tell(BlobEvent::UploadBegun(hash, size));
+            tokio::time::sleep(Duration::from_millis(size / UPLOAD_BYTES_PER_MS)).await;
+            self.lock().uploading.remove(&hash);
         }
         self.import_one(hash, size).await;
     }
@@ -200,10 +213,13 @@ impl Shelf {
                 tokio::time::sleep(SILENCE).await;
                 return Err(format!("{name} does not answer"));
             };
-            let (held, corrupts) = {
+            let (held, is_uploading, corrupts) = {
                 let theirs = shelf.lock();
-                (theirs.whole.contains_key(&hash), theirs.corrupts)
+                (theirs.whole.contains_key(&hash), theirs.uploading.contains(&hash), theirs.corrupts)
             };
+            if !held && is_uploading {
+                continue;
+            }
             if !held {
                 return Err(format!("{name} does not hold it"));
             }
