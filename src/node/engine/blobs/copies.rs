@@ -28,6 +28,9 @@ const UPLOAD_AWAITED_FOR: Duration = Duration::from_secs(6 * 3_600);
 /// How long an upload is protected from the size limit and `narun image gc`, unless its deploy or job arrives sooner.
 const UPLOAD_SAFE_FOR: Duration = Duration::from_secs(10 * 60);
 
+/// How long a deploy may wait for the first copies of a blob. A node that replaces a failed one meanwhile hurries too.
+const FIRST_COPIES_WITHIN: Duration = Duration::from_secs(60);
+
 /// How many blobs a node fetches at once from members that are drained or departing.
 const HANDOVERS_MAX: usize = 8;
 
@@ -102,9 +105,9 @@ pub(crate) struct Copies {
     uses: u64,
     /// How many blobs were added and removed.
     counts: (u64, u64),
-    /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new,
-    /// and a client may be waiting for its first replicas.
-    referred: Option<BTreeSet<BlobHash>>,
+    /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new.
+    /// Each has the time until which a client may be waiting for its first replicas.
+    referred: Option<BTreeMap<BlobHash, Mono>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
     /// The releases that have a directory, each with the time since which no program has needed it.
@@ -315,7 +318,8 @@ impl Copies {
         let urgent = self.fetches.values().filter(|fetch| fetch.urgency == Urgency::Awaited && fetch.is_under_way());
         let mut handovers = HANDOVERS_MAX.saturating_sub(urgent.count());
         for (hash, need) in needs {
-            let is_new = self.referred.as_ref().is_some_and(|referred| !referred.contains(hash));
+            let is_new = self.referred.as_ref().is_some_and(|referred| !referred.contains_key(hash));
+            let is_first = now < self.first_copies_until(now, hash) && !need.is_repair;
             if let Some(held) = self.held.get_mut(hash) {
                 self.uses += 1;
                 held.last_use = if need.to_run { self.uses } else { held.last_use };
@@ -328,12 +332,8 @@ impl Copies {
                     && fetch.urgency == Urgency::Repair
                     && !need.holders.is_disjoint(&self.peers.handing_over);
                 handovers -= usize::from(is_handed_over);
-                effects.extend(fetch.settle(
-                    now,
-                    hash,
-                    need,
-                    need.to_run || need.to_unpack || (is_new && !need.is_repair) || is_handed_over,
-                ));
+                let is_awaited = need.to_run || need.to_unpack || is_first || is_handed_over;
+                effects.extend(fetch.settle(now, hash, need, is_awaited));
             }
         }
         self.fetches.retain(|hash, fetch| wanted.contains(hash) || fetch.is_under_way());
@@ -347,7 +347,8 @@ impl Copies {
         match scope {
             Some(scope) => scope.iter().for_each(|hash| self.set_referred(now, *hash, needs.contains_key(hash))),
             None => {
-                self.referred = self.peers.is_caught_up.then(|| needs.keys().copied().collect());
+                let referred = needs.keys().map(|hash| (*hash, self.first_copies_until(now, hash)));
+                self.referred = self.peers.is_caught_up.then(|| referred.collect());
                 for hash in self.held().collect::<Vec<_>>() {
                     self.set_referred(now, hash, needs.contains_key(&hash));
                 }
@@ -356,9 +357,15 @@ impl Copies {
         effects
     }
 
+    /// The references that a node finds when it starts are not new.
+    fn first_copies_until(&self, now: Mono, hash: &BlobHash) -> Mono {
+        let Some(referred) = &self.referred else { return Mono(0) };
+        referred.get(hash).copied().unwrap_or(now + FIRST_COPIES_WITHIN)
+    }
+
     fn set_referred(&mut self, now: Mono, hash: BlobHash, is_referred: bool) {
         match &mut self.referred {
-            Some(referred) if is_referred => drop(referred.insert(hash)),
+            Some(referred) if is_referred => drop(referred.entry(hash).or_insert(now + FIRST_COPIES_WITHIN)),
             Some(referred) => drop(referred.remove(&hash)),
             None => {}
         }
@@ -549,5 +556,21 @@ mod tests {
         needs.insert(blob(1), Need { to_run: true, ..need(2) });
         assert_eq!(fetched(None, &needs, true), [(1, ToRun), (3, Repair)]);
         assert_eq!(fetched(None, &needs, true), []);
+    }
+
+    #[test]
+    fn a_node_that_replaces_a_failed_one_during_a_deploy_fetches_at_full_speed() {
+        for (replaces_at, expected) in
+            [(Mono(0) + FIRST_COPIES_WITHIN / 4, Awaited), (Mono(0) + FIRST_COPIES_WITHIN, Repair)]
+        {
+            let (mut copies, mut rng) = (Copies::default(), ChaCha8Rng::seed_from_u64(1));
+            copies.set_peers(Peers { is_caught_up: true, ..Peers::default() });
+            copies.apply(Mono(0), BlobEvent::Holding(Vec::new()), &mut rng);
+            copies.settle(Mono(0), None, &BTreeMap::new(), |_, _| false);
+            let needs = [(BlobHash([1; 32]), Need { size: 1, holders: [NodeKey([1; 32])].into(), ..Need::default() })];
+            assert!(copies.settle(Mono(0), None, &needs.clone().into(), |_, _| false).is_empty());
+            let effects = copies.settle(replaces_at, None, &needs.into(), |_, _| true);
+            assert!(matches!(effects[..], [Effect::Fetch { urgency, .. }] if urgency == expected), "{effects:?}");
+        }
     }
 }
