@@ -56,6 +56,7 @@ optimized() {
 # Every quarter of an hour of every calendar, clusters of 200 nodes, 1,000 new seeds of the search, and at least half an
 # hour of chaos with a new seed. The chaos test, the comparison with Docker and the virtual machines need root.
 long() {
+    local profile
     test_seconds_max=$((12 * 3600))
     NARUN_BUCKET_FAULTS=all NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=14000 \
         optimized 'quick|all|long'
@@ -64,6 +65,10 @@ long() {
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
     scripts/client-tests.sh
+    for profile in release dist; do
+        cargo build --locked --profile "$profile"
+        scripts/check-binary-size.sh "$profile" "${CARGO_TARGET_DIR:-target}/$profile/narun"
+    done
     tests/setup/frameworks.sh "${CARGO_TARGET_DIR:-target}/debug/narun"
     install_docker
     tests/compose/run

@@ -29,6 +29,8 @@ jobs:
           rustup update --no-self-update stable
           SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) scripts/package.sh
           test "$(target/dist/narun --version)" = "narun ${GITHUB_REF_NAME#v}"
+      - name: Check the size
+        run: scripts/check-binary-size.sh dist target/dist/narun
       - name: Build the image
         env:
           ARCH: ${{ matrix.arch }}
@@ -41,6 +43,19 @@ jobs:
           name: packages-${{ matrix.arch }}
           path: target/package/narun*
           if-no-files-found: error
+
+  # What users get from source.
+  install:
+    runs-on: ubuntu-22.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install, and check the size
+        run: |
+          rustup update --no-self-update stable
+          cargo install --locked --path . --root target/installed
+          scripts/check-binary-size.sh release target/installed/bin/narun
 
   # The client without the node. It is built on macOS, and runs there once.
   macos:
@@ -66,7 +81,7 @@ jobs:
 
   # This job runs none of the code that was built, so no dependency can read the key.
   publish:
-    needs: [build, macos]
+    needs: [build, install, macos]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
