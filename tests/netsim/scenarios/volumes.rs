@@ -13,10 +13,29 @@ use narun_spec::backup::{Backup, Consistency, Failover, Retention};
 
 use super::*;
 use crate::operations::anywhere;
+use crate::program::Program;
 
 /// The hosts that run instances of `db`.
 fn hosts(world: &World) -> Vec<usize> {
     living(world, "db").into_values().flatten().map(|(host, _)| host).collect()
+}
+
+#[test]
+fn an_instance_that_gains_a_volume_stays_with_a_node_that_is_cut_off() {
+    scenario("an_instance_that_gains_a_volume_stays_with_a_node_that_is_cut_off", 3, async |mut world| {
+        deployed(&mut world, 0, Deployment::new("db", "m1", anywhere(1)).program(Program::Stubborn)).await;
+        at_rest(&mut world, &[]).await;
+        let home = hosts(&world)[0];
+        deployed(&mut world, home, Deployment::new("db", "m2", anywhere(1)).volume("data")).await;
+        // The old program ignores its signal, so the node is still waiting for it.
+        world.run_for(Duration::from_secs(1)).await;
+        world.fabric.partition(&[world.hosts[home].key]);
+        watch(&mut world, Duration::from_secs(60), |world| assert!(hosts(world).iter().all(|host| *host == home)))
+            .await;
+        assert_eq!(world.hosts[home].keeper.volumes().len(), 1);
+        world.fabric.heal_all();
+        at_rest(&mut world, &[]).await;
+    });
 }
 
 #[test]

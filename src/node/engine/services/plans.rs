@@ -20,7 +20,7 @@ use crate::ClusterState;
 pub(super) struct Plan {
     /// The node of each index, before any new move.
     nodes: BTreeMap<u32, NodeKey>,
-    /// The indices that no node reports.
+    /// The indices that no node reports, or only without the volumes that will bind them.
     unclaimed: BTreeSet<u32>,
     /// The moves of earlier revisions that are still in progress, with the nodes that the indices leave.
     leaving: BTreeMap<u32, NodeKey>,
@@ -111,7 +111,8 @@ impl ClusterState {
         room.place_all(&layout.counts, memory, 1);
         let Layout { assignments, open, spread, .. } = layout.complete(name, room, memory, Room::emptiest);
         let nodes: BTreeMap<u32, NodeKey> = assignments.iter().filter_map(|one| Some((one.index, one.node?))).collect();
-        let claimed: BTreeSet<u32> = self.claims(name).map(|(_, one)| one.index).collect();
+        let claims = self.claims(name).filter(|(node, one)| !self.gets_first_volumes(next, node, one));
+        let claimed: BTreeSet<u32> = claims.map(|(_, one)| one.index).collect();
         let unclaimed = nodes.keys().copied().filter(|index| !claimed.contains(index)).collect();
         let is_movable = |(node, one): &(&NodeKey, &InstanceReport)| {
             let is_current = same.is_some_and(|same| same.current.launch_hash == one.launch_hash);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, VolumeId};
 use narun_core::time::Wall;
-use narun_crdt::roster::HeldVolume;
+use narun_crdt::roster::{HeldVolume, InstanceReport};
 
 use super::is_per_node;
 use crate::ClusterState;
@@ -30,6 +30,17 @@ impl ClusterState {
     fn revisions_with_volumes<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Rev> {
         let history = self.services.get(&service.name).into_iter().flat_map(|stored| &stored.history);
         history.filter(|rev| rev.spec.has_binding_volumes() && rev.revision.origin == service.current.revision.origin)
+    }
+
+    /// Whether `node` may be about to create volumes for an instance, although its report does not show that yet.
+    pub(crate) fn gets_first_volumes(&self, next: &Service, node: &NodeKey, instance: &InstanceReport) -> bool {
+        next.current.spec.has_binding_volumes()
+            && self.nodes.availability(self.now.mono, node) == Availability::Good
+            && !self.has_volumes_in(next, instance)
+    }
+
+    fn has_volumes_in(&self, service: &Service, instance: &InstanceReport) -> bool {
+        self.revisions_with_volumes(service).any(|rev| rev.revision.number == instance.revision)
     }
 
     /// The nodes that earlier revisions have chosen for instances with volumes, and that may not have reported those.
@@ -59,7 +70,7 @@ impl ClusterState {
         let mut presumed = planned.clone();
         presumed.retain(|index, _| near.iter().all(|(_, instance)| instance.index != *index));
         for (node, instance) in far {
-            if self.revisions_with_volumes(service).any(|rev| rev.revision.number == instance.revision) {
+            if self.has_volumes_in(service, instance) {
                 presumed.insert(instance.index, *node);
             }
         }
