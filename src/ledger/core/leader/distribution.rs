@@ -20,6 +20,8 @@ const GRANTS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Distribution {
     offers: BTreeMap<SessionId, Ready>,
+    /// [`Machine::sessions_changed`] when the offers of closed sessions were last dropped.
+    sessions_changed: u64,
     /// The last proposal, kept until all its jobs are assigned.
     proposed: Option<(Mono, Vec<JobGrant>)>,
 }
@@ -51,7 +53,9 @@ impl Distribution {
             }
             self.proposed = None;
         }
-        self.offers.retain(|session, _| machine.session(*session).is_some());
+        if std::mem::replace(&mut self.sessions_changed, machine.sessions_changed()) != machine.sessions_changed() {
+            self.offers.retain(|session, _| machine.session(*session).is_some());
+        }
         let grants = self.choose(machine, renewals);
         if grants.is_empty() {
             return None;
@@ -61,6 +65,11 @@ impl Distribution {
     }
 
     fn choose(&self, machine: &Machine, renewals: &Renewals) -> Vec<JobGrant> {
+        let mut lines: Vec<_> = machine.lines().map(|line| (line.class, line.places.iter())).collect();
+        // Every renewal leads here, so an idle cluster must not cost a pass over its nodes.
+        if lines.is_empty() {
+            return Vec::new();
+        }
         let free = |(session, ready): (&SessionId, &Ready)| {
             let free = ready.slots.saturating_sub(machine.jobs_of(*session)?);
             (free > 0 && renewals.is_here(*session)).then_some((*session, free))
@@ -69,7 +78,6 @@ impl Distribution {
         if free.is_empty() {
             return Vec::new();
         }
-        let mut lines: Vec<_> = machine.lines().map(|line| (line.class, line.places.iter())).collect();
         let mut first = BinaryHeap::new();
         for (line, (_, places)) in lines.iter_mut().enumerate() {
             first.extend(places.next().map(|place| Reverse((place, line))));
