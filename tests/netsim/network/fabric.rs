@@ -300,8 +300,9 @@ impl Fabric {
         }
         match state.mode {
             Mode::Streams => {
-                let after = state.latency(from, to);
+                let (after, alarmed) = (state.latency(from, to), state.wire(from, to).last_due());
                 match state.wire(from, to).push(NetworkEvent::Message { from, bytes }, after) {
+                    due @ Some(_) if due == alarmed => {}
                     Some(due) => self.alarm(from, to, due),
                     None => state.dropped += 1,
                 }

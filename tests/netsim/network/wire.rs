@@ -69,8 +69,17 @@ impl Wire {
         Some(due)
     }
 
+    /// When the last parcel arrives.
+    pub(super) fn last_due(&self) -> Option<Instant> {
+        self.parcels.back().map(|parcel| parcel.due)
+    }
+
     /// Takes the next parcel if it is due and not blocked by a cut.
     pub(super) fn pop(&mut self) -> Option<Parcel> {
+        if self.parcels.is_empty() {
+            // A large world has a million wires.
+            self.parcels.shrink_to_fit();
+        }
         let front = self.parcels.front()?;
         let held = self.cut && front.travels();
         if held || front.due > Instant::now() { None } else { self.parcels.pop_front() }
