@@ -1,8 +1,8 @@
 //! Decides which wall clocks can be trusted: those near the median of the voters' clocks. Pure.
 //!
 //! Each clock is compared with this host's boot clock, which never jumps, so a step in the leader's wall clock does not
-//! look like a step in all the others. The latency of a renewal makes a clock look slow by that amount. This is
-//! harmless: a renewal that takes as long as [`OFF`] is too late for its session.
+//! look like a step in all the others. The latency of a renewal makes a clock look slow by that amount, and if it is a
+//! voter's, all other clocks look fast. So the least delayed of the recent readings counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,8 +24,43 @@ const NEAR_AGAIN: Duration = Duration::from_secs(1);
 /// to tell which is wrong.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
+/// For how long a reading counts, up to twice this time. It is also how late a small step back is noticed.
+const READING_KEPT: Duration = Duration::from_secs(3);
+
+/// No renewal is delayed this long, so a reading that is lower by more shows a step.
+const DELAY_MAX: Duration = Duration::from_secs(10);
+
 /// Milliseconds by which a wall clock is ahead of this host's boot clock.
 type Lead = i128;
+
+/// The highest leads of one clock in the current period of [`READING_KEPT`], and in the one before.
+#[derive(Clone, Copy, Debug)]
+struct Readings {
+    since: Mono,
+    current: Lead,
+    previous: Lead,
+}
+
+impl Readings {
+    fn new(lead: Lead, now: Mono) -> Self {
+        Self { since: now, current: lead, previous: lead }
+    }
+
+    fn add(&mut self, lead: Lead, now: Mono) {
+        let age = now.since(self.since);
+        if age >= 2 * READING_KEPT || distance(lead, self.lead()) > DELAY_MAX.as_millis() {
+            *self = Self::new(lead, now);
+        } else if age >= READING_KEPT {
+            *self = Self { since: now, current: lead, previous: self.current };
+        } else {
+            self.current = self.current.max(lead);
+        }
+    }
+
+    fn lead(&self) -> Lead {
+        self.current.max(self.previous)
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClockStatus {
@@ -40,7 +75,7 @@ pub(super) enum ClockStatus {
 /// The wall clocks of all nodes with a session.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
-    measured: BTreeMap<NodeKey, (Lead, ClockStatus)>,
+    measured: BTreeMap<NodeKey, (Readings, ClockStatus)>,
     median: Option<Lead>,
     /// Whether clocks can be judged: a majority of the voters' clocks agree, all are known, or the wait has timed out.
     is_settled: bool,
@@ -51,7 +86,8 @@ pub(super) struct Clocks {
 impl Clocks {
     /// Records a node's wall clock reading.
     pub(super) fn note(&mut self, node: NodeKey, wall: Wall, now: Mono) {
-        self.measured.entry(node).or_insert((0, ClockStatus::Unknown)).0 = lead(wall, now);
+        let lead = lead(wall, now);
+        self.measured.entry(node).or_insert((Readings::new(lead, now), ClockStatus::Unknown)).0.add(lead, now);
     }
 
     /// Forgets the nodes that have no session.
@@ -62,7 +98,7 @@ impl Clocks {
     /// Compares all clocks with the median of the voters' clocks, which requires a majority of them. With an even
     /// count, the slower middle clock is the median. `term` is the time since this node became leader.
     pub(super) fn judge(&mut self, voters: &BTreeSet<NodeKey>, term: Duration) {
-        let known = voters.iter().filter_map(|voter| self.measured.get(voter)).map(|(lead, _)| *lead);
+        let known = voters.iter().filter_map(|voter| self.measured.get(voter)).map(|(readings, _)| readings.lead());
         let mut leads: Vec<Lead> = known.collect();
         leads.sort_unstable();
         self.median = if leads.len() > voters.len() / 2 { Some(leads[(leads.len() - 1) / 2]) } else { None };
@@ -73,8 +109,8 @@ impl Clocks {
             return;
         }
         let mut is_changed = false;
-        for (lead, clock) in self.measured.values_mut() {
-            let judged = self.median.map_or(ClockStatus::Unknown, |median| judged(*clock, *lead, median));
+        for (readings, clock) in self.measured.values_mut() {
+            let judged = self.median.map_or(ClockStatus::Unknown, |median| judged(*clock, readings.lead(), median));
             is_changed |= judged != *clock;
             *clock = judged;
         }
@@ -87,8 +123,8 @@ impl Clocks {
 
     /// Milliseconds by which a clock is ahead of the median (negative if behind). `None` if it is close enough.
     pub(super) fn ahead(&self, node: &NodeKey) -> Option<i64> {
-        let (lead, clock) = self.measured.get(node)?;
-        let ahead = lead - self.median.filter(|_| *clock == ClockStatus::Off)?;
+        let (readings, clock) = self.measured.get(node)?;
+        let ahead = readings.lead() - self.median.filter(|_| *clock == ClockStatus::Off)?;
         Some(i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX }))
     }
 
@@ -140,4 +176,28 @@ fn lead(wall: Wall, now: Mono) -> Lead {
 
 fn distance(one: Lead, other: Lead) -> u128 {
     one.abs_diff(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delayed_renewals_of_the_voters_make_no_clock_wrong_but_a_step_back_does() {
+        let (mut clocks, other) = (Clocks::default(), NodeKey([9; 32]));
+        let voters: BTreeSet<NodeKey> = (1..=3).map(|number| NodeKey([number; 32])).collect();
+        let mut round = |second: u64, delay_ms: u64, behind_ms: u64| {
+            let (wall, now) = (1_000_000 + second * 1_000, Mono(second * 1_000));
+            voters.iter().for_each(|voter| clocks.note(*voter, Wall(wall - delay_ms), now));
+            clocks.note(other, Wall(wall - behind_ms), now);
+            clocks.judge(&voters, HEARD_WITHIN);
+            clocks.of(&other)
+        };
+        for second in 0..30 {
+            assert_eq!(round(second, if second % 3 == 0 { 0 } else { 2_500 }, 0), ClockStatus::Good, "{second}");
+        }
+        assert_eq!((30..=36).fold(None, |_, second| Some(round(second, 0, 3_000))), Some(ClockStatus::Off));
+        assert_eq!(round(37, 0, 0), ClockStatus::Good);
+        assert_eq!(round(38, 0, 60_000), ClockStatus::Off);
+    }
 }

@@ -315,8 +315,9 @@ fn a_clock_that_is_off_holds_nothing_until_it_is_near_again() {
     cluster.live(SECOND);
     assert_eq!(cluster.holder(&cron("backup")), Some(node(2)));
     for (ahead, holder) in [(1_900, 2), (2_100, 3), (1_500, 3), (900, 2), (-2_100, 3), (0, 2)] {
-        cluster.up.insert(2, ahead);
-        cluster.live(SECOND);
+        // A small step back looks like a delay at first.
+        let is_back = cluster.up.insert(2, ahead).is_some_and(|before| before > ahead);
+        cluster.live(if is_back { 7 * SECOND } else { SECOND });
         assert_eq!(cluster.holder(&cron("backup")), Some(node(holder)), "{ahead} ms ahead");
         assert_eq!(cluster.holder(&cron("alone")), (holder == 2).then_some(node(2)), "{ahead} ms ahead");
     }
