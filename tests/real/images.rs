@@ -162,7 +162,7 @@ fn lost_copies_are_replaced_at_a_limited_rate() {
     let spare = keys.iter().position(|key| !keepers.contains(key)).unwrap();
     let lost = (spare + 1) % keys.len();
     cluster[lost].ok(&["files", "add", "data", &cluster.file("data", program_of(6 * MIB, 1))]);
-    is_kept_as(&cluster[lost], "data", &["replica"; 3]);
+    is_kept_as(&cluster[spare], "data", &["replica"; 3]);
     cluster[lost].die();
     let log = eventually("a new copy", || Some(cluster[spare].log()).filter(|log| log.contains(" fetched ")));
     let millis = log.split(" ms=").nth(1).unwrap().split_whitespace().next().unwrap();

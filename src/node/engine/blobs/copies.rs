@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 
 use narun_blobs_core::event::BlobEvent;
 use narun_blobs_core::inventory::{Item, Reason};
-use narun_blobs_core::plan::{Holders, Sweep, Urgency};
+use narun_blobs_core::plan::{COPIES, Holders, Sweep, Urgency};
 use narun_core::backoff::Backoff;
 use narun_core::backoff::doubled;
 use narun_core::ids::{BlobHash, NodeKey};
@@ -106,7 +106,7 @@ pub(crate) struct Copies {
     /// How many blobs were added and removed.
     counts: (u64, u64),
     /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new.
-    /// Each has the time until which a client may be waiting for its first replicas.
+    /// Each has the time until which a client may be waiting for its first replicas, which ends once they exist.
     referred: Option<BTreeMap<BlobHash, Mono>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
@@ -354,6 +354,11 @@ impl Copies {
                 }
             }
         }
+        for (hash, _) in needs.iter().filter(|(_, need)| need.holders.len() >= COPIES) {
+            if let Some(until) = self.referred.as_mut().and_then(|referred| referred.get_mut(hash)) {
+                *until = Mono(0);
+            }
+        }
         effects
     }
 
@@ -560,16 +565,18 @@ mod tests {
 
     #[test]
     fn a_node_that_replaces_a_failed_one_during_a_deploy_fetches_at_full_speed() {
-        for (replaces_at, expected) in
-            [(Mono(0) + FIRST_COPIES_WITHIN / 4, Awaited), (Mono(0) + FIRST_COPIES_WITHIN, Repair)]
-        {
+        let (soon, late) = (Mono(0) + FIRST_COPIES_WITHIN / 4, Mono(0) + FIRST_COPIES_WITHIN);
+        for (holders_before, replaces_at, expected) in [(2, soon, Awaited), (2, late, Repair), (3, soon, Repair)] {
             let (mut copies, mut rng) = (Copies::default(), ChaCha8Rng::seed_from_u64(1));
             copies.set_peers(Peers { is_caught_up: true, ..Peers::default() });
             copies.apply(Mono(0), BlobEvent::Holding(Vec::new()), &mut rng);
             copies.settle(Mono(0), None, &BTreeMap::new(), |_, _| false);
-            let needs = [(BlobHash([1; 32]), Need { size: 1, holders: [NodeKey([1; 32])].into(), ..Need::default() })];
-            assert!(copies.settle(Mono(0), None, &needs.clone().into(), |_, _| false).is_empty());
-            let effects = copies.settle(replaces_at, None, &needs.into(), |_, _| true);
+            let held_by = |count| {
+                let holders = (0..count).map(|n| NodeKey([n; 32])).collect();
+                [(BlobHash([1; 32]), Need { size: 1, holders, ..Need::default() })].into()
+            };
+            assert!(copies.settle(Mono(0), None, &held_by(holders_before), |_, _| false).is_empty());
+            let effects = copies.settle(replaces_at, None, &held_by(2), |_, _| true);
             assert!(matches!(effects[..], [Effect::Fetch { urgency, .. }] if urgency == expected), "{effects:?}");
         }
     }
