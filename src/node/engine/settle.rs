@@ -354,7 +354,9 @@ impl Engine {
         let is_mine = |service: &Service| {
             let assignments = self.cluster.assignments.get(&service.name).into_iter().flatten();
             assignments.into_iter().any(|assignment| assignment.is_of(&self.cluster.me))
-                || self.cluster.leases.is_ready(&service.name, &self.cluster.me)
+                // A node that has not heard from the others ranks itself first for every lease.
+                || (self.cluster.leases.is_ready(&service.name, &self.cluster.me)
+                    && !self.cluster.nodes.has_unheard(self.cluster.now.mono))
                 || self.cluster.is_arriving(&self.cluster.owner_for(service).unwrap_or(service).name)
         };
         let uses = |service: &Service| -> Vec<Use> {

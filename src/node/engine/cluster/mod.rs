@@ -236,6 +236,11 @@ impl Nodes {
         self.seen.get(key).map_or(Availability::Gone, |seen| self.membership_proof_of(now, seen))
     }
 
+    /// Whether some member is [`Availability::Unheard`].
+    pub fn has_unheard(&self, now: Mono) -> bool {
+        self.may_hear_more(now) && self.availabilities(now).any(|(_, it, _)| it == Availability::Unheard)
+    }
+
     /// Each member's availability and highest boot counter.
     pub fn availabilities(&self, now: Mono) -> impl Iterator<Item = (&NodeKey, Availability, u64)> {
         self.seen.iter().map(move |(key, seen)| (key, self.membership_proof_of(now, seen), seen.boot))

@@ -64,6 +64,11 @@ fn reach_ledger(world: &World) -> Result<(), String> {
     waiting.map_or(Ok(()), |host| Err(format!("n{host} has no session")))
 }
 
+/// The copies of all blobs on all nodes.
+fn copies(world: &World) -> usize {
+    world.view(0).copies.holders.values().flat_map(|part| part.values()).map(Vec::len).sum()
+}
+
 async fn deploy_all(world: &mut World, services: usize) {
     for first in (0..services).step_by(DEPLOYS_AT_ONCE) {
         let numbers = first..services.min(first + DEPLOYS_AT_ONCE);
@@ -104,6 +109,7 @@ fn a_cluster_forms_at_once_is_filled_loses_power_and_rests() {
         until(&mut world, REST, "all services run", |world| works(world, services)).await;
         eprintln!("{services} services run after {:?}", begun.elapsed());
 
+        let copies_before = copies(&world);
         for host in &mut world.hosts {
             host.end(Death::Host).await;
         }
@@ -122,6 +128,9 @@ fn a_cluster_forms_at_once_is_filled_loses_power_and_rests() {
 
         // Slots that were due around the power cut may be late.
         world.run_for(Duration::from_secs(30)).await;
+        let copies = copies(&world);
+        eprintln!("the nodes had {copies_before} copies of binaries before the power cut, and {copies} after it");
+        assert!(copies <= copies_before + copies_before / 4);
         let leader = (0..hosts).find_map(|host| standing(&world, host).leader).unwrap();
         assert_eq!(world.fabric.connected_to(leader).len(), hosts - 1, "no requests are forwarded");
         let (from, before) = (world.stamps.now(), world.fabric.bytes());
