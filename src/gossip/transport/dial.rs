@@ -130,11 +130,11 @@ impl Dial {
     }
 
     /// If no address is left to try, schedules the next attempt and returns the failures. `chance` is a random number.
-    pub(super) fn exhausted(&mut self, now: Instant, chance: u32) -> Option<Vec<AddressFailure>> {
+    pub(super) fn exhausted(&mut self, now: Instant, chance: impl FnOnce() -> u32) -> Option<Vec<AddressFailure>> {
         match &mut self.state {
             State::Trying(attempt) if attempt.left.is_empty() && attempt.under_way.is_empty() => {
                 let failures = std::mem::take(&mut attempt.failures);
-                self.pause(now, chance);
+                self.pause(now, chance());
                 Some(failures)
             }
             _ => None,
@@ -185,7 +185,7 @@ mod tests {
         for _ in 0..8 {
             assert!(dial.begin(now) && !dial.begin(now));
             dial.resolved(now, Vec::new(), Vec::new());
-            assert_eq!(dial.exhausted(now, JITTER), Some(Vec::new()));
+            assert_eq!(dial.exhausted(now, || JITTER), Some(Vec::new()));
             let due = dial.deadline().unwrap();
             pauses.push((due - now).as_millis());
             now = due;
@@ -228,9 +228,9 @@ mod tests {
         assert_eq!(dial.next_address(later), Some(address(3)), "nothing is under way: no need to wait");
         let third = ConnectionId::new_unchecked(3);
         dial.dialling(third, address(3));
-        assert_eq!(dial.exhausted(later, 0), None);
+        assert_eq!(dial.exhausted(later, || 0), None);
         dial.failed(third, "another node".into(), true);
-        let failures = dial.exhausted(later, 0).unwrap();
+        let failures = dial.exhausted(later, || 0).unwrap();
         let told: Vec<_> = failures.iter().map(|failure| (failure.cause.as_str(), failure.impostor)).collect();
         assert_eq!(told, [("refused", false), ("no route", false), ("another node", true)]);
     }

@@ -329,10 +329,12 @@ impl Mesh {
 impl Mesh {
     fn set_members(&mut self, members: Vec<Peer>) {
         let now = Instant::now();
+        // Deriving a peer ID decompresses a curve point, which is too slow to repeat for all members at each join.
+        let id_of = |key: &NodeKey| self.members.get(key).map(|member| member.peer).or_else(|| peer_id(key));
         let wanted: BTreeMap<NodeKey, (PeerId, Vec<String>)> = members
             .into_iter()
             .filter(|peer| peer.key != self.ends.identity.key())
-            .filter_map(|peer| Some((peer.key, (peer_id(&peer.key)?, peer.addresses))))
+            .filter_map(|peer| Some((peer.key, (id_of(&peer.key)?, peer.addresses))))
             .collect();
 
         self.rest.set_members(wanted.len());
@@ -520,7 +522,7 @@ impl Member {
 
     /// Ends the attempt if no address is left to try, and returns the failure at each address.
     fn give_up_if_exhausted(&mut self, key: NodeKey, now: Instant) -> Option<Vec<AddressFailure>> {
-        let failures = self.dial.exhausted(now, chance())?;
+        let failures = self.dial.exhausted(now, chance)?;
         tracing::debug!(peer = %key.short(), ?failures, "peer is unreachable");
         for request in self.waiting.drain(..) {
             let failures = failures.clone();
