@@ -96,6 +96,13 @@ pub const AWAITED_WITHIN: Duration = Duration::from_secs(20);
 /// Delay between two attempts of a request.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// During an outage, the delay for each member after all voters have been tried. The requests of a large cluster would
+/// otherwise keep the voters from electing a leader.
+const OUTAGE_PAUSE_OF_ONE: Duration = Duration::from_millis(4);
+
+/// The limit of that delay: a new leader must be found before it ends the sessions.
+const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// How long to look for a newer response after a stale one. A voter that was replaced while it was offline receives no
 /// more changes, and does not know it.
 const NEWER_WITHIN: Duration = Duration::from_secs(1);
@@ -390,7 +397,10 @@ impl Shared {
         loop {
             let (question, believed) = (&self.with_current_time(question), self.leader());
             let leader = match self.answer_here(self.own, question, deadline).await {
-                Ok(answer) if !answer.is_old() => return answer,
+                Ok(answer) if !answer.is_old() => {
+                    self.routes().served();
+                    return answer;
+                }
                 Ok(answer) => {
                     keep_newer(&mut old, answer, &mut deadline);
                     None
@@ -419,14 +429,28 @@ impl Shared {
                 }
                 match self.take_answer(to, answered, question, &mut tried) {
                     Some(answer) if answer.is_old() => keep_newer(&mut old, answer, &mut deadline),
-                    Some(answer) => return answer,
+                    Some(answer) => {
+                        self.routes().served();
+                        return answer;
+                    }
                     None => {}
                 }
             }
             if Instant::now() + PAUSE >= deadline {
                 return old.unwrap_or(Answer::NotLeader { leader });
             }
-            tokio::time::sleep(PAUSE).await;
+            let left = deadline.saturating_duration_since(Instant::now());
+            tokio::time::sleep(self.pause_after(&tried).min(left / 2).max(PAUSE)).await;
+        }
+    }
+
+    fn pause_after(&self, tried: &Tried) -> Duration {
+        let members = u32::try_from(self.members.borrow().len()).unwrap_or(u32::MAX);
+        let is_outage = self.routes().failed(tried, Instant::now());
+        if is_outage && !self.is_in_group(&self.own) {
+            OUTAGE_PAUSE_OF_ONE.saturating_mul(members).clamp(PAUSE, OUTAGE_PAUSE_MAX)
+        } else {
+            PAUSE
         }
     }
 

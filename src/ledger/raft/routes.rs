@@ -17,6 +17,9 @@ const UNHEARD_FOR: Duration = Duration::from_secs(10);
 /// twice in this time.
 const VOTERS_KNOWN_FOR: Duration = Duration::from_secs(25);
 
+/// After this long without a response, the ledger is not merely holding an election.
+const OUTAGE_AFTER: Duration = Duration::from_secs(10);
+
 /// What earlier requests have shown about the nodes.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
@@ -26,6 +29,8 @@ pub(super) struct Routes {
     contact: Option<NodeKey>,
     /// The voters in the last status that named a leader, starting with that leader, and when the status arrived.
     voters: Option<(Vec<NodeKey>, Instant)>,
+    /// Since when requests have been tried in vain.
+    failing_since: Option<Instant>,
 }
 
 /// The nodes that were tried for one request.
@@ -36,6 +41,8 @@ pub(super) struct Tried {
     told: BTreeSet<NodeKey>,
     /// The leader that this node knew at the first attempt.
     leader: Option<NodeKey>,
+    /// Whether the last attempt was the last of a round.
+    is_complete: bool,
 }
 
 impl Routes {
@@ -52,6 +59,16 @@ impl Routes {
     /// Sets the preferred node. `None` if the last node did not respond.
     pub(super) fn remember(&mut self, contact: Option<NodeKey>) {
         self.contact = contact;
+    }
+
+    /// Records that a request has been served.
+    pub(super) fn served(&mut self) {
+        self.failing_since = None;
+    }
+
+    /// Records a failed attempt. Returns true if it completes a round during an outage.
+    pub(super) fn failed(&mut self, tried: &Tried, now: Instant) -> bool {
+        now - *self.failing_since.get_or_insert(now) >= OUTAGE_AFTER && tried.is_complete
     }
 
     /// Records another node's status. A node without a leader may have been replaced, so its list does not count.
@@ -87,6 +104,7 @@ impl Routes {
             routes.first().copied()
         })?;
         tried.asked.insert(next);
+        tried.is_complete = routes.iter().all(|way| tried.asked.contains(way));
         Some(next)
     }
 }
@@ -140,6 +158,22 @@ mod tests {
     fn the_leader_is_asked_first_and_everybody_once_before_anybody_again() {
         assert_eq!(Asker::new(Some(3)).asks(6), [3, 1, 2, 4, 3, 1]);
         assert_eq!(Asker::new(None).asks(5), [1, 2, 3, 4, 1]);
+    }
+
+    #[test]
+    fn only_an_outage_has_a_longer_pause_and_only_between_rounds() {
+        let round = |asker: &mut Asker| {
+            [(); 4].map(|()| {
+                asker.asks(1);
+                asker.routes.failed(&asker.tried, asker.now)
+            })
+        };
+        let mut asker = Asker::new(None);
+        assert_eq!(round(&mut asker), [false; 4]);
+        asker.now += OUTAGE_AFTER;
+        assert_eq!(round(&mut asker), [false, false, false, true]);
+        asker.routes.served();
+        assert_eq!(round(&mut asker), [false; 4]);
     }
 
     #[test]

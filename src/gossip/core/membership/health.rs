@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use narun_core::time::Mono;
+
 /// The worst score, at which timeouts are nine times as long, as in the paper. A higher limit would make a recovering
 /// node useless for minutes.
 const SCORE_MAX: u32 = 8;
@@ -19,10 +21,18 @@ const SCORE_POOR: u32 = 2;
 /// host.
 pub(super) const LATE: Duration = Duration::from_millis(500);
 
+/// How long after a stall this node counts as overloaded. Its handshakes are slow then, and it must not react to that
+/// with more dials and reports: if all nodes are overloaded, they would keep each other so.
+const OVERLOAD_LASTS: Duration = Duration::from_secs(10);
+
+/// The longest that an overload delays a reaction, so that a host that stalls regularly still finds its neighbors.
+pub const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(60);
+
 /// A node's local health score. Zero is fully healthy.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Health {
     score: u32,
+    overloaded_until: Mono,
 }
 
 impl Health {
@@ -37,9 +47,14 @@ impl Health {
     }
 
     /// Records that this node woke up `late`. This is the strongest evidence: each second adds another point.
-    pub(super) fn stalled(&mut self, late: Duration) {
+    pub(super) fn stalled(&mut self, now: Mono, late: Duration) {
+        self.overloaded_until = now + OVERLOAD_LASTS;
         let seconds = u32::try_from(late.as_secs()).unwrap_or(SCORE_MAX);
         self.score = self.score.saturating_add(1).saturating_add(seconds).min(SCORE_MAX);
+    }
+
+    pub(super) fn overloaded_until(self) -> Mono {
+        self.overloaded_until
     }
 
     /// The multiplier for failure detection timeouts.

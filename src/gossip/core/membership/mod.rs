@@ -53,6 +53,7 @@ use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 
 use crate::message::Message;
+pub use health::OVERLOAD_DELAY_MAX;
 use health::{Health, LATE};
 use inquiry::Inquiry;
 use links::Links;
@@ -455,6 +456,11 @@ impl Membership {
         self.health.stretch()
     }
 
+    /// Until when a missing connection may be the fault of this node, which has stalled recently.
+    pub fn overloaded_until(&self) -> Mono {
+        self.health.overloaded_until()
+    }
+
     /// Requests the member list from a healthy member while some members are unknown, or are suspected and not
     /// connected: their refutation may have reached only other nodes.
     fn inquire(&mut self, now: Mono) {
@@ -651,7 +657,7 @@ impl Membership {
         if late < LATE {
             return;
         }
-        self.health.stalled(late);
+        self.health.stalled(now, late);
         let earliest = now + STALL_GRACE;
         let accuses =
             |timer: &Timer<SwimId>| matches!(timer, Timer::SendIndirectProbe { .. } | Timer::ProbeRandomMember(_));
@@ -663,7 +669,7 @@ impl Membership {
         }
         self.links.postpone(now);
         if let Some(sparse) = &mut self.sparse {
-            sparse.postpone(earliest);
+            sparse.postpone(earliest, self.health.overloaded_until());
         }
     }
 

@@ -12,7 +12,7 @@ use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 
 use super::links::Links;
-use super::{Believed, Liveness};
+use super::{Believed, Liveness, OVERLOAD_DELAY_MAX};
 use crate::neighbors::Rings;
 
 /// How long a neighbor may be unconnected before it is suspected, and before the next member on the ring is dialed as
@@ -30,6 +30,7 @@ const GUEST_FOR: Duration = Duration::from_secs(20);
 /// A neighbor without a connection.
 #[derive(Debug)]
 struct Missing {
+    since: Mono,
     /// When it stops being usable. `None` once it has.
     overdue_at: Option<Mono>,
     /// When to suspect it. `None` unless it is believed to be alive.
@@ -47,6 +48,7 @@ pub(super) struct Overlay {
     guests: BTreeMap<NodeKey, Mono>,
     missing: BTreeMap<NodeKey, Missing>,
     peers: BTreeSet<NodeKey>,
+    overloaded_until: Mono,
     /// False if [`Overlay::update`] has something to do.
     is_current: bool,
 }
@@ -81,9 +83,11 @@ impl Overlay {
         }
     }
 
-    /// Delays all deadlines until at least `earliest`, because this node was stalled.
-    pub(super) fn postpone(&mut self, earliest: Mono) {
+    /// Delays all deadlines until at least `earliest` and the end of the overload, because this node was stalled.
+    pub(super) fn postpone(&mut self, earliest: Mono, overloaded_until: Mono) {
+        self.overloaded_until = overloaded_until;
         for missing in self.missing.values_mut() {
+            let earliest = earliest.max(overloaded_until.min(missing.since + OVERLOAD_DELAY_MAX));
             for due in [&mut missing.overdue_at, &mut missing.suspect_at].into_iter().flatten() {
                 *due = (*due).max(earliest);
             }
@@ -113,8 +117,9 @@ impl Overlay {
 
         self.missing.retain(|key, _| self.neighbors.contains(key));
         for key in self.neighbors.iter().filter(|key| !links.stands(key)) {
-            let due = now + DIAL_WITHIN;
-            let missing = self.missing.entry(*key).or_insert(Missing { overdue_at: Some(due), suspect_at: None });
+            let due = (now + DIAL_WITHIN).max(self.overloaded_until);
+            let missing =
+                self.missing.entry(*key).or_insert(Missing { since: now, overdue_at: Some(due), suspect_at: None });
             let is_alive = liveness(key) == Some(Liveness::Alive);
             missing.suspect_at = is_alive.then(|| missing.suspect_at.unwrap_or(due));
         }
@@ -145,5 +150,33 @@ impl Overlay {
     /// Guests have no deadline: they expire at the next probe.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.missing.values().flat_map(|missing| [missing.overdue_at, missing.suspect_at]).flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::neighbors::NEIGHBORS_MAX;
+
+    /// The second at which a node without connections dials more members than its first neighbors.
+    fn widens_at(stalls_at: impl Fn(u64) -> bool) -> Option<u64> {
+        let key = |number: u8| NodeKey(*blake3::hash(&[number]).as_bytes());
+        let (members, mut overlay) = ((1..100).map(key).collect(), Overlay::default());
+        (0..100).find(|second| {
+            let now = Mono(second * 1_000);
+            if stalls_at(*second) {
+                overlay.postpone(now + Duration::from_secs(2), now + Duration::from_secs(10));
+            }
+            overlay.update(now, (key(0), &members), &BTreeMap::new(), &Links::default());
+            overlay.kept().count() > NEIGHBORS_MAX
+        })
+    }
+
+    #[test]
+    fn an_overloaded_node_waits_longer_for_its_neighbors_but_not_forever() {
+        assert_eq!(widens_at(|_| false), Some(2));
+        assert_eq!(widens_at(|second| second == 0), Some(10));
+        assert_eq!(widens_at(|second| second == 1), Some(11));
+        assert_eq!(widens_at(|second| second % 8 == 0), Some(60));
     }
 }

@@ -80,8 +80,8 @@ impl Sparse {
     }
 
     /// Delays every accusation until at least `earliest`, because this node was stalled.
-    pub(super) fn postpone(&mut self, earliest: Mono) {
-        self.overlay.postpone(earliest);
+    pub(super) fn postpone(&mut self, earliest: Mono, overloaded_until: Mono) {
+        self.overlay.postpone(earliest, overloaded_until);
         self.probes.postpone(earliest);
         self.suspected.values_mut().for_each(|since| *since = earliest);
         self.doubted.values_mut().for_each(|(_, due)| *due = (*due).max(earliest));

@@ -81,6 +81,8 @@ pub(super) struct Clocks {
     is_settled: bool,
     /// Counts the changes of any node's status.
     version: u64,
+    /// Since when this host's own clock has seemed ahead by so little that delays of the voters may explain it.
+    doubted_since: Option<Mono>,
 }
 
 impl Clocks {
@@ -154,10 +156,22 @@ impl Clocks {
         }
     }
 
-    /// Whether a clock that shows `wall` is near the median. True while that cannot be judged.
-    pub(super) fn is_near_median(&self, wall: Wall, now: Mono) -> bool {
-        let is_near = |median| distance(lead(wall, now), median) <= OFF.as_millis();
-        !self.is_settled || self.median.is_none_or(is_near)
+    /// Records this host's own clock. Call after [`Self::judge`].
+    pub(super) fn note_own(&mut self, wall: Wall, now: Mono) {
+        let is_doubted = self.own_skew(wall, now).is_some_and(may_be_delay);
+        self.doubted_since = is_doubted.then(|| self.doubted_since.unwrap_or(now));
+    }
+
+    /// Whether this host's clock, which shows `wall`, is near the median. True while that cannot be judged.
+    pub(super) fn is_own_good(&self, wall: Wall, now: Mono) -> bool {
+        let is_recent = self.doubted_since.is_none_or(|since| now.since(since) < DELAY_MAX);
+        self.own_skew(wall, now).is_none_or(|skew| may_be_delay(skew) && is_recent)
+    }
+
+    /// How far this host's clock is ahead of the median, if it is off.
+    fn own_skew(&self, wall: Wall, now: Mono) -> Option<Lead> {
+        let skew = lead(wall, now) - self.median.filter(|_| self.is_settled)?;
+        (skew.unsigned_abs() > OFF.as_millis()).then_some(skew)
     }
 }
 
@@ -168,6 +182,11 @@ fn judged(before: ClockStatus, lead: Lead, median: Lead) -> ClockStatus {
     } else {
         ClockStatus::Off
     }
+}
+
+/// Whether late renewals of the voters can make the leader's clock seem ahead by this much.
+fn may_be_delay(skew: Lead) -> bool {
+    skew > 0 && skew.unsigned_abs() <= DELAY_MAX.as_millis()
 }
 
 fn lead(wall: Wall, now: Mono) -> Lead {

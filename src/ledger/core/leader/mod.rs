@@ -200,6 +200,7 @@ impl Leader {
         self.renewals.follow(mono, machine);
         self.clocks.keep(|node| machine.session_of(node).is_some());
         self.clocks.judge(voters, mono.since(self.base.0));
+        self.clocks.note_own(now.wall, mono);
 
         let mut commands = self.renewals.overdue(mono);
         if machine.is_due(time) && is_to_propose(&mut self.ticked, mono) {
@@ -238,7 +239,7 @@ impl Leader {
 
     /// Whether this host's clock is near enough to the voters' median to lead. True while that is unknown.
     pub fn is_clock_good(&self, now: Now) -> bool {
-        self.clocks.is_near_median(now.wall, now.mono)
+        self.clocks.is_own_good(now.wall, now.mono)
     }
 }
 

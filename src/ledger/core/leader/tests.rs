@@ -413,6 +413,8 @@ fn of_two_clocks_that_differ_none_is_blamed_before_the_third_one_could_be_heard(
     cluster.up.remove(&2);
     cluster.leader = Leader::begin(cluster.now.mono, &cluster.machine);
     cluster.live(2 * SECOND);
+    assert!(cluster.leader.is_clock_good(cluster.now), "the other voter's renewals may be late");
+    cluster.live(10 * SECOND);
     assert!(!cluster.leader.is_clock_good(cluster.now));
 }
 

@@ -19,6 +19,7 @@ mod periods;
 mod questions;
 mod runs;
 mod session;
+mod skew;
 mod slots;
 mod strays;
 mod under_way;
@@ -107,7 +108,7 @@ pub struct Runner {
     session: SessionRenewal,
     /// All changes up to this log index that concern this node are known.
     known: u64,
-    clock_ahead: Option<i64>,
+    skew: skew::Skew,
     /// `None` until the first renewal.
     rules: Option<Rules>,
     /// See [`Runner::set_keeper_silent`].
@@ -202,7 +203,7 @@ impl Runner {
             me,
             session: SessionRenewal::new(boot_id),
             known: 0,
-            clock_ahead: None,
+            skew: skew::Skew::default(),
             rules: None,
             is_keeper_silent: false,
             stopped_at: None,
@@ -261,7 +262,7 @@ impl Runner {
     /// Milliseconds by which this node's clock is ahead of the voters' median (negative if behind). `None` unless the
     /// skew costs the node its leases.
     pub fn clock_ahead(&self) -> Option<i64> {
-        self.clock_ahead
+        self.skew.reported()
     }
 
     /// A cron job whose slots are decided beyond `moment`, and its last decided slot. Nothing fires before that slot.

@@ -161,13 +161,14 @@ impl Runner {
                 // Only one renewal is in flight at a time, so this is the response to the last one.
                 self.session.answered = self.session.rounds;
                 self.session.renewed = Some(asked);
+                self.skew.take(now.mono, asked, update.clock_ahead_ms);
                 self.take_update(asked, *update);
                 if self.session.is_hurried {
                     Duration::ZERO
-                } else if now.mono.since(asked) >= SLOW_RENEWAL {
-                    ASK_AGAIN
                 } else if self.session.is_spare && self.holds_nothing() {
                     SPARE_RENEW_EVERY
+                } else if now.mono.since(asked) >= SLOW_RENEWAL {
+                    ASK_AGAIN
                 } else {
                     RENEW_EVERY
                 }

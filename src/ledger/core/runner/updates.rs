@@ -10,21 +10,9 @@ use crate::command::{CronKey, LeaseKey};
 use crate::question::{CronUpdate, NodeUpdate};
 use crate::run::Fence;
 
-/// Minimum change of a clock offset, in milliseconds, before it is reported again. Renewal latency makes the offset
-/// vary, and each change is sent to every member.
-const CLOCK_STEP_MIN: u64 = 2_000;
-
-fn steady(before: Option<i64>, now: Option<i64>) -> Option<i64> {
-    match (before, now) {
-        (Some(before), Some(now)) if before.abs_diff(now) < CLOCK_STEP_MIN => Some(before),
-        _ => now,
-    }
-}
-
 impl Runner {
     /// Handles the response to a renewal that was sent at `asked`.
     pub(super) fn take_update(&mut self, asked: Mono, update: NodeUpdate) {
-        self.clock_ahead = steady(self.clock_ahead, update.clock_ahead_ms);
         self.rules = Some(update.rules());
         if update.is_whole {
             let named: BTreeSet<&CronKey> = update.cron_jobs.iter().map(|cron_job| &cron_job.cron_job).collect();

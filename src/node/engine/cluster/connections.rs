@@ -83,6 +83,7 @@ impl Engine {
         self.membership.limit_to_neighbors(now, chosen.as_ref());
         self.dissemination.set_flooding(chosen.is_some());
         self.membership.tick(now);
+        self.components.links.set_overloaded_until(self.membership.overloaded_until());
         for (to, message) in self.membership.take_outbox() {
             // foca addresses random members. The other messages go to peers, or respond to members.
             let may_wait = chosen.is_some() && !matches!(message, Message::Swim(_));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::time::Mono;
 use narun_crdt::roster::{Links, Subject};
+use narun_gossip_core::membership::OVERLOAD_DELAY_MAX;
 
 use super::Nodes;
 use crate::ClusterState;
@@ -57,12 +58,15 @@ pub(crate) struct LinkWatch {
     /// Whether something changed since the last check.
     changed: bool,
     due: Option<Mono>,
+    checked_at: Mono,
+    overloaded_until: Mono,
 }
 
 impl LinkWatch {
     /// Records an established connection.
     pub(crate) fn connected(&mut self, now: Mono, key: NodeKey) {
         self.records.entry(key).or_default().connected_at = Some(now);
+        self.missing.remove(&key);
         self.changed = true;
     }
 
@@ -88,11 +92,22 @@ impl LinkWatch {
         self.changed = true;
     }
 
+    /// An overloaded node may be slow to connect, and each of its reports would add to the load of all members.
+    pub(crate) fn set_overloaded_until(&mut self, until: Mono) {
+        self.overloaded_until = until;
+    }
+
     /// The current connection problems, or `None` if nothing can have changed.
     fn find(&mut self, now: Mono, me: &NodeKey, cluster: &Nodes) -> Option<Links> {
         if !std::mem::take(&mut self.changed) && self.due.is_none_or(|due| due > now) {
             return None;
         }
+        let deferred_until = self.overloaded_until.min(self.checked_at + OVERLOAD_DELAY_MAX);
+        if now < deferred_until {
+            self.due = Some(deferred_until);
+            return None;
+        }
+        self.checked_at = now;
         let mut due = Vec::new();
         self.records.retain(|key, _| cluster.is_member(key));
         self.missing.retain(|key, _| cluster.is_member(key) && !cluster.connected().contains(key));
@@ -232,6 +247,19 @@ mod tests {
         cluster.connect(OTHER);
         watch.connected(at(18).mono, OTHER);
         assert_eq!(watch.find(at(18).mono, &ME, &cluster), Some(Links::default()));
+    }
+
+    #[test]
+    fn an_overloaded_node_reports_a_missing_connection_later() {
+        for (overloaded_until, reported_at) in [(30, 30), (1_000, 70)] {
+            let (cluster, mut watch) = (cluster(), LinkWatch::default());
+            watch.mark_dirty();
+            watch.find(at(10).mono, &ME, &cluster);
+            watch.set_overloaded_until(at(overloaded_until).mono);
+            assert_eq!(watch.find(at(17).mono, &ME, &cluster), None);
+            assert_eq!(watch.due, Some(at(reported_at).mono));
+            assert_eq!(watch.find(at(reported_at).mono, &ME, &cluster).unwrap().missing, [OTHER]);
+        }
     }
 
     #[test]
