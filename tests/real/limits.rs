@@ -412,6 +412,12 @@ async fn a_kill_for_the_limit_of_a_group_above_is_reported_as_that() {
     let above = group.ancestors().find(|path| path.ends_with(&parent.name)).unwrap();
     let file = if memory.is_unified { "memory.max" } else { "memory.limit_in_bytes" };
     fs::write(above.join(file), (64 * MEBIBYTE).to_string()).unwrap();
+    // With swap, the instance would reach its own limit instead.
+    let (file, swap) =
+        if memory.is_unified { ("memory.swap.max", 0) } else { ("memory.memsw.limit_in_bytes", 64 * MEBIBYTE) };
+    if above.join(file).exists() {
+        fs::write(above.join(file), swap.to_string()).unwrap();
+    }
     fs::write(plan.work_dir.join("go"), "").unwrap();
     let ended = node.exit(&plan).await;
     assert_eq!(ended.lack_of_memory(), Some("a control group above it had used up its memory"), "{ended:?}");
