@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures narun and its peers, and writes docs/reference/benchmarks.md and its chart. Needs root, an otherwise idle
-# machine, about 70 minutes on two cores, and 25 GiB in TMPDIR. `--help` lists the options and the sections.
+# machine, about 80 minutes on two cores, and 25 GiB in TMPDIR. `--help` lists the options and the sections.
 #
 #   benches/all.sh                  all sections
 #   benches/all.sh jobs nomad       these sections again; the page keeps the other results of the same binary

@@ -44,7 +44,7 @@ SECTIONS = {
     "transfers": Section(40, "curl nft nginx tc"),
     "nomad": Section(150, "nomad"),
     "failover": Section(50),
-    "restart": Section(300),
+    "restart": Section(520),
     "ui": Section(35, "chromium node playwright-core"),
     "snapshots": Section(150, "restic"),
     "freeze": Section(60, "b3sum pgbench"),
