@@ -201,9 +201,11 @@ fn judge_empty(
     let asks = [Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes];
     let was_asked = services.iter().any(|it| history.has(it, &asks) || history.rewound.contains(*it));
     let warns = |it: &Release| it.notes.iter().any(|note| note.contains(&format!("volume `{}`", store.volume.name)));
-    // The deploy that has warned of a replacement may have been superseded before it started.
+    // The deploy that has warned of a replacement may have been superseded before it started. A part may have
+    // dropped the volume before it was renamed.
     let is_replaced = (&id.instance.service, &id.name) != (&store.volume.instance.service, &store.volume.name);
-    let was_warned = warns(release) || (is_replaced && history.releases_of(run.service()).any(warns));
+    let was_warned =
+        warns(release) || (is_replaced && history.releases.values().any(|it| it.role == release.role && warns(it)));
     // A departure lists the volumes that stay behind.
     let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
     let was_left =
