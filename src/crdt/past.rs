@@ -13,8 +13,8 @@ use narun_core::time::Wall;
 use crate::document::RevisionId;
 use crate::node_settings::NodeSettings;
 
-/// How many authors are tracked: more than a cluster has members. Beyond this limit, the oldest revisions count as seen
-/// regardless of their author.
+/// How many authors are tracked: as many as a cluster has members. Beyond this limit, the oldest revisions count as
+/// seen regardless of their author.
 const AUTHORS_MAX: usize = 1_000;
 
 /// The record of past revisions.

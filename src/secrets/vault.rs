@@ -5,7 +5,7 @@
 //! be substituted for another, nor an old value for a new one.
 //!
 //! Nodes have X25519 keys. Hybrid post-quantum keys take 1.6 KB per reader instead of 0.1 KB, so each version of a
-//! secret for 300 nodes would take half a megabyte in the catalog. Connections between nodes also use X25519.
+//! secret for 1,000 nodes would take 1.6 MB in the catalog. Connections between nodes also use X25519.
 
 #![allow(deprecated, reason = "age recommends hybrid keys instead; see above")]
 

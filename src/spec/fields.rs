@@ -20,7 +20,7 @@ pub(crate) const NOT_YET: &[&str] = &["jail"];
 /// Maximum number of instances of one service, per node or in the cluster: the measured capacity of one node.
 pub const REPLICAS_MAX: u64 = 1_000;
 
-/// Maximum length of `nodes`: three times the full mesh that narun is designed for.
+/// Maximum length of `nodes`: the members of the largest cluster.
 pub const PLACES_MAX: usize = 1_000;
 
 /// Maximum length of `args`: far more than users write, but small enough to display.

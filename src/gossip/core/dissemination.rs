@@ -67,7 +67,7 @@ const ASKS_MAX: u32 = 5;
 /// Maximum bytes of updates in response to one request. The rest is requested again or arrives from other peers.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Number of update IDs remembered for deduplication: minutes' worth at the peak rate of a 300-node cluster.
+/// Number of update IDs remembered for deduplication: those of a mass restart of the largest cluster.
 const SEEN_MAX: usize = 16_384;
 
 /// Maximum bytes of updates cached to serve requests.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::rate::{Buckets, Rate};
 
-/// Rate limit on new connections from one address. After a power cut, 300 nodes on one host or behind one address
+/// Rate limit on new connections from one address. After a power cut, hundreds of nodes behind one address
 /// reconnect at once; those that are refused redial.
 pub const HANDSHAKES_FROM_ONE: Rate = Rate { per_second: 50, burst: 500 };
 

@@ -9,17 +9,17 @@ use tokio::time::Instant;
 
 use super::rate::{Bucket, Rate};
 
-/// Message rate per member. In a 300-node cluster each pair exchanges a few messages per second when idle, and a few
-/// hundred during a wave of deploys. The burst covers a full exchange of a large catalog after a week offline, in
-/// messages of at most [`REPAIR_BYTES_MAX`](crate::sync::REPAIR_BYTES_MAX).
+/// Message rate per member. Two members exchange a few messages per second when idle, and a few hundred during a wave
+/// of deploys. The burst covers a full exchange of a large catalog after a week offline, in messages of at most
+/// [`REPAIR_BYTES_MAX`](crate::sync::REPAIR_BYTES_MAX).
 pub const MESSAGES: Rate = Rate { per_second: 2_000, burst: 10_000 };
 
 /// Byte rate per member: more than its share of a gigabit link in a mesh, with a burst of several maximum-size
 /// messages.
 pub const BYTES: Rate = Rate { per_second: 16 << 20, burst: 64 << 20 };
 
-/// How long a member may be throttled without interruption. The longest legitimate burst, a mass restart of 300 nodes,
-/// takes half as long.
+/// How long a member may be throttled without interruption. The longest legitimate burst, a mass restart of a full
+/// mesh of 300 nodes, takes half as long.
 pub const PRESSING_MAX: Duration = Duration::from_secs(120);
 
 /// One member's recent traffic.

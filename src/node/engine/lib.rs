@@ -147,7 +147,7 @@ pub struct EngineConfig {
 }
 
 /// The maximum number of members in a cluster. `docs/design/network.md` says what a higher one needs.
-pub const MEMBERS_MAX: usize = 300;
+pub const MEMBERS_MAX: usize = 1_000;
 
 /// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
 const OVER_REST: Duration = Duration::from_secs(60);

@@ -21,8 +21,9 @@ use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
 
-/// The default timeout: ten seconds for each node of the largest cluster, and time for the transfers.
+/// The default timeout, and what a cluster too large for it gets for each node.
 const UPGRADED_WITHIN: Duration = Duration::from_secs(3600);
+const NODE_UPGRADED_WITHIN: Duration = Duration::from_secs(12);
 
 /// Upgrade narun on all nodes
 ///
@@ -95,7 +96,8 @@ impl Upgrade {
             return output.answer(&json!({ "dry_run": true, "changed": changed, "version": upgrade.version }), || text);
         }
         if !self.no_wait {
-            upgrade = follow(&client, upgrade, connection.timeout().unwrap_or(UPGRADED_WITHIN)).await?;
+            let default = UPGRADED_WITHIN.max(NODE_UPGRADED_WITHIN * upgrade.nodes.len() as u32);
+            upgrade = follow(&client, upgrade, connection.timeout().unwrap_or(default)).await?;
         }
         output.answer(&upgrade, || text::summary(&upgrade) + "\n")
     }

@@ -17,7 +17,7 @@ pub const ORPHAN_GRACE: Duration = Duration::from_secs(10);
 /// Maximum reruns after node loss. Three nodes can fail by chance; if more do, the run may be the cause.
 pub(super) const RERUNS_MAX: u32 = 3;
 
-/// Maximum open sessions. There is one per node, and narun is designed for a few hundred nodes.
+/// Maximum open sessions. There is one per node, so this is four times the largest cluster.
 const SESSIONS_MAX: usize = 4_096;
 
 impl Machine {

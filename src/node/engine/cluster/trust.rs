@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
@@ -29,6 +30,9 @@ pub(crate) const GONE: &[u8] = b"gone";
 /// How often to ask a member why it rejects this node: often enough that a removed node exits within seconds of
 /// reaching any member, and rarely enough not to load the join server.
 const ASK_EVERY: Duration = Duration::from_secs(5);
+
+/// The maximum number of members while one of them needs a connection between every two nodes.
+const MESH_MEMBERS_MAX: usize = 300;
 
 /// How long a leaving node waits for another member to persist its removal. A busy disk can take several seconds.
 const LEAVE_WITHIN: Duration = Duration::from_secs(30);
@@ -214,10 +218,7 @@ impl Engine {
                 "choose another name with `--name`; if that node is permanently gone, `narun node remove` frees its name",
             ));
         }
-        let members_max = self.cluster.config.members_max;
-        if self.cluster.nodes.members().len() >= members_max {
-            return Err(Refusal::limit(format!("the cluster is full: the limit is {members_max} members")));
-        }
+        self.cluster.check_room(&admit.version)?;
         if self.cluster.trust_state.trust.admissions_made() >= ADMISSIONS_MAX {
             let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
             return Err(Refusal::limit(text).hint("create a new cluster and migrate to it"));
@@ -465,9 +466,53 @@ impl ClusterState {
     pub(crate) fn own_proof(&self) -> Vec<Signed> {
         self.trust_state.trust.proof(&self.me)
     }
+
+    /// Refuses a further member of this version if the cluster is full.
+    fn check_room(&self, version: &str) -> Result<(), Refusal> {
+        let (members, members_max) = (self.nodes.members().len(), self.config.members_max);
+        if members >= members_max {
+            return Err(Refusal::limit(format!("the cluster is full: the limit is {members_max} members")));
+        }
+        let needs_mesh = !Feature::Neighbors.is_in(version) || self.has_members_without(Feature::Neighbors);
+        if needs_mesh && members >= MESH_MEMBERS_MAX {
+            let text =
+                format!("the cluster is full: with a node before 0.13.0, the limit is {MESH_MEMBERS_MAX} members");
+            return Err(Refusal::limit(text).hint("upgrade that node first"));
+        }
+        Ok(())
+    }
 }
 
 /// Decodes the row that records this node's removal.
 pub(crate) fn gone_row(row: &[u8]) -> Option<Gone> {
     minicbor::decode(row).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::refusal::RefusalCode;
+    use narun_crdt::admission::Role;
+
+    use super::*;
+    use crate::input::Request;
+    use crate::tests::Node;
+
+    #[test]
+    fn a_full_cluster_admits_no_node_and_an_older_node_lowers_the_limit() {
+        let (mut node, secret) = (Node::founder(), [5; 32]);
+        node.engine.cluster.config.members_max = MESH_MEMBERS_MAX + 1;
+        let ttl = Duration::from_secs(60);
+        node.request(Request::CreateTicket { ttl, uses: 1_000, role: Role::MEMBER, secret }).unwrap();
+        let mut admit = |number: usize, version: &str| {
+            let key = NodeKey(*blake3::hash(&number.to_be_bytes()).as_bytes());
+            let name = NodeName::new(&format!("m{number}")).unwrap();
+            let admit = Admit { key, name, addresses: Vec::new(), secret, version: version.into() };
+            node.request(Request::Admit(admit)).map(drop).map_err(|refusal| refusal.code)
+        };
+        let current = env!("CARGO_PKG_VERSION");
+        (1..MESH_MEMBERS_MAX).for_each(|number| admit(number, current).unwrap());
+        assert_eq!(admit(MESH_MEMBERS_MAX, "0.12.1"), Err(RefusalCode::Limit));
+        assert_eq!(admit(MESH_MEMBERS_MAX, current), Ok(()));
+        assert_eq!(admit(MESH_MEMBERS_MAX + 1, current), Err(RefusalCode::Limit));
+    }
 }
