@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::task::{JoinError, JoinHandle};
+
 use narun_core::ids::NodeName;
 use narun_core::layout::Layout;
 use narun_core::proxy::DRAIN_MAX;
@@ -28,6 +30,8 @@ const OTHER_STEPS_WITHIN: Duration = Duration::from_secs(60);
 /// The longest time that stopping everything takes.
 const EVERYTHING_STOPS_WITHIN: Duration =
     DRAIN_MAX.saturating_add(SHUTDOWN_GRACE_MAX).saturating_add(OTHER_STEPS_WITHIN);
+
+type LoopResult = Result<Option<Gone>, DiskError>;
 
 /// Why a node stops.
 pub(crate) enum Stop {
@@ -83,9 +87,15 @@ pub(crate) async fn wait(
     }
 }
 
+/// Ends the loop between two turns. It would not exit by itself, because its own shells hold handles to it.
+async fn end_loop(engine_loop: JoinHandle<LoopResult>) -> Result<LoopResult, JoinError> {
+    engine_loop.abort();
+    engine_loop.await.or_else(|error| if error.is_cancelled() { Ok(Ok(None)) } else { Err(error) })
+}
+
 /// Returns why the node's membership ended. Apart from a failure, that is the only reason for the loop to exit by
 /// itself.
-fn loop_ended(ended: Result<Result<Option<Gone>, DiskError>, tokio::task::JoinError>) -> Result<Gone, RunError> {
+fn loop_ended(ended: Result<LoopResult, JoinError>) -> Result<Gone, RunError> {
     match ended {
         Ok(Ok(Some(gone))) => Ok(gone),
         Ok(Err(error)) => Err(error.into()),
@@ -119,18 +129,20 @@ pub(crate) async fn wind_down(
     if matches!(stop, Stop::Requested(_)) {
         log_copies.flush().await;
     }
-    // The loop exits once all its handles are dropped.
     drop(api_ends);
     tasks.shutdown().await;
     drop(node);
     let wound_down = async {
         let _ = api.await;
-        let ended = if engine_loop.is_finished() { Ok(Ok(None)) } else { engine_loop.await };
+        let ended = if engine_loop.is_finished() { Ok(Ok(None)) } else { end_loop(engine_loop).await };
         drop(keeper);
         let _ = keeper_task.await;
         ended
     };
     let ended = tokio::time::timeout(WIND_DOWN, wound_down).await;
+    if ended.is_err() {
+        tracing::warn!("the API or the connection to the keeper has not stopped in time");
+    }
     drop(ledger);
     agreement.stop().await;
     transport.stop().await;

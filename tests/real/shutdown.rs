@@ -1,4 +1,4 @@
-//! SIGTERM under a stand-in for systemd. `tests/packages.sh` tests a shutdown under the real one.
+//! SIGTERM, also under a stand-in for systemd. `tests/packages.sh` tests a shutdown under the real one.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,6 +6,21 @@ use std::os::unix::net::UnixDatagram;
 
 use crate::cluster::{Cluster, Node, eventually};
 use crate::host::lives;
+
+/// A part that does not stop keeps its database open, and delays every restart until a timeout.
+#[test]
+fn a_node_that_stops_closes_its_databases() {
+    let hosts = Cluster::empty();
+    let mut node = Node::new(hosts.dir(), "n1");
+    node.found();
+    node.ok(&["job", "run", "--", "true"]);
+    node.signal(libc::SIGTERM);
+    node.ends();
+    for path in [node.layout.database(), node.layout.ledger()] {
+        // This fails for a database that needs recovery.
+        redb::ReadOnlyDatabase::open(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    }
+}
 
 #[test]
 fn sigterm_stops_the_instances_only_while_the_host_shuts_down() {
