@@ -129,6 +129,20 @@ fn an_image_with_another_volume_is_refused_only_if_data_would_be_left_behind() {
 }
 
 #[test]
+fn a_node_notices_the_first_write_to_a_shared_volume_of_an_image() {
+    let file = |part: &str| {
+        let fields = "image: 'db:1', sharedVolumes: [{name: a, path: /a}]";
+        format!("sharedVolumes: {{a: {{}}}}, services: {{{part}: {{{fields}}}}}")
+    };
+    let mut hosts = Hosts::new();
+    hosts.started(&file("db"));
+    assert!(hosts.0[hosts.home()].node.engine.cluster.volumes.again_at.is_some());
+    hosts.0.iter_mut().for_each(|host| host.written = host.disk.values().cloned().collect());
+    hosts.run();
+    assert_eq!(hosts.deploy(0, "/data", &file("pg")).unwrap_err().code, RefusalCode::Conflict);
+}
+
+#[test]
 fn temporary_storage_replaces_the_data_of_an_image_only_on_request() {
     let mut hosts = Hosts::new();
     let first = "services: {db: {image: 'db:1', order: start-first}}";

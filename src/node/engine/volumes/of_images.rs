@@ -74,11 +74,13 @@ impl ClusterState {
         (is_of_image(&id.name) || spec.is_some_and(|spec| binds_later(spec))) && !self.reports.is_marked(node, id)
     }
 
-    /// Whether this node has a volume that binds its instance as soon as a program writes to it.
+    /// Whether this node has a volume in use that is expendable only until a program writes to it.
     pub(crate) fn has_unwritten_volumes(&self) -> bool {
         self.reports.volumes_on(&self.me).iter().any(|held| {
             let service = self.services.get(&held.id.instance.service);
-            service.is_some_and(|it| self.is_unwritten(&it.current.spec, &self.me, held))
+            let is_declared =
+                service.is_some_and(|it| it.current.spec.volumes.iter().any(|it| it.name == held.id.name));
+            is_declared && self.is_expendable(&self.me, &held.id)
         })
     }
 
