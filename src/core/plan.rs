@@ -736,6 +736,8 @@ pub enum ProcessEvent {
         /// Why the start would fail, as in [`LaunchFailed`](Self::LaunchFailed), or `None` if it would succeed.
         error: Option<String>,
     },
+    /// The node has found a run's first process alive, without asking the keeper.
+    Alive { run: RunId },
     /// A run was killed because its keeper died. The runs of the node's other keepers are not affected.
     Lost { run: RunId },
     /// The only keeper and all its instances are gone. A new keeper is being started.

@@ -40,3 +40,29 @@ impl PidFd {
         Ok(poll(&mut fds, timeout)? > 0)
     }
 }
+
+/// Whether a process is known to have exited, even if its parent has not reaped it.
+pub(crate) fn has_exited(pid: u32) -> bool {
+    let exited = PidFd::open(Pid::from_raw(pid.cast_signed())).and_then(|process| process.wait(Duration::ZERO));
+    matches!(exited, Ok(true) | Err(Errno::ESRCH))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_process_has_exited_before_it_is_reaped() {
+        assert!(!has_exited(std::process::id()));
+        let mut child = Command::new("true").spawn().unwrap();
+        let pid = Pid::from_raw(child.id().cast_signed());
+        waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
+        assert!(has_exited(child.id()));
+        child.wait().unwrap();
+        assert!(has_exited(child.id()));
+    }
+}

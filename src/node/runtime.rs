@@ -213,6 +213,7 @@ impl<N: Network, D: Disk, P: Processes, X: Proxies, B: Blobs, F: Files, L: Agree
             Effect::Discard { instance } => processes.discard(instance),
             Effect::Check(plan) => processes.check(*plan),
             Effect::Probe(probe) => processes.probe(probe),
+            Effect::CheckAlive { run, pid } => processes.check_alive(run, pid),
             Effect::Signal { run, signal, why } => processes.signal(run, signal, why),
             Effect::Kill { run } => processes.kill(run),
             Effect::Acknowledge { run } => processes.acknowledge(run),

@@ -427,6 +427,7 @@ fn word(event: &ProcessEvent) -> String {
         ProcessEvent::Checked { run, error } => format!("checked {run:?} {error:?}"),
         ProcessEvent::Reported { run, .. } => format!("reported {run:?}"),
         ProcessEvent::Notified { run, notified } => format!("notified {run:?} {notified:?}"),
+        ProcessEvent::Alive { run } => format!("alive {run:?}"),
         ProcessEvent::Lost { run } => format!("lost {run:?}"),
         ProcessEvent::KeeperLost => "keeper lost".to_owned(),
         ProcessEvent::KeeperSilent(is_silent) => format!("keeper silent {is_silent}"),
@@ -478,6 +479,13 @@ impl Processes for SimProcesses {
     fn probe(&mut self, probe: PortProbe) {
         if self.ask(&format!("probe {:?}", probe.name), &[]) {
             self.keeper.probe(probe);
+        }
+    }
+
+    fn check_alive(&mut self, run: RunId, _: u32) {
+        let state = self.keeper.lock();
+        if self.life.acts() && state.runs.get(&run).is_some_and(|held| held.lives()) {
+            state.node.iter().for_each(|node| node.put(Input::Process(ProcessEvent::Alive { run })));
         }
     }
 

@@ -69,6 +69,8 @@ pub enum Effect {
     Check(Box<LaunchPlan>),
     /// Probe the health of a running program.
     Probe(PortProbe),
+    /// Report a run as alive if its first process has not exited.
+    CheckAlive { run: RunId, pid: u32 },
     /// Find out what a running program occupies.
     Inspect(Inspection),
     /// Send a signal to the first process of a run.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
 use narun_core::confinement::Enforced;
-use narun_core::ids::BlobHash;
+use narun_core::ids::{BlobHash, RunId};
 use narun_core::image::Image;
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
 use narun_core::refusal::RefusalCode;
@@ -34,6 +34,8 @@ pub(crate) struct Node {
     pub(crate) now: Now,
     /// Whether logs are read at once. Each run has one line, which names it.
     pub(crate) reads_logs: bool,
+    /// The runs that are not found alive. All others are, at once.
+    pub(crate) exited_unnoticed: Vec<RunId>,
     /// If set, collects the confirmations of catalog writes, which the engine then does not get.
     pub(crate) unsynced: Option<Vec<Input>>,
     pub(crate) effects: VecDeque<Effect>,
@@ -91,8 +93,16 @@ impl Node {
         let now = Now { mono: Mono(mono), wall: Wall(1_000_000 + mono) };
         next_boot(&mut stored, now.wall).unwrap();
         let engine = Engine::restore(&stored, config(node, welcome), u64::from(node), now).unwrap();
-        let mut one =
-            Self { engine, stored, now, reads_logs: true, unsynced: None, effects: VecDeque::new(), requests: 0 };
+        let mut one = Self {
+            engine,
+            stored,
+            now,
+            reads_logs: true,
+            exited_unnoticed: Vec::new(),
+            unsynced: None,
+            effects: VecDeque::new(),
+            requests: 0,
+        };
         one.input(Input::Blob(BlobEvent::Holding(vec![])));
         one.input(Input::Process(ProcessEvent::Holding(kept)));
         one
@@ -139,6 +149,12 @@ impl Node {
         }
         if !synced.is_empty() {
             self.inputs(synced);
+        }
+        let asked = self.take(|effect| if let Effect::CheckAlive { run, .. } = effect { Some(*run) } else { None });
+        for run in asked {
+            if !self.exited_unnoticed.contains(&run) {
+                self.input(Input::Process(ProcessEvent::Alive { run }));
+            }
         }
         let reads = self.take(|effect| match effect {
             Effect::ReadLastLines { log, run } => Some((log.service.clone(), *run)),
@@ -407,8 +423,16 @@ fn a_restarted_node_finds_its_instances_again() {
     let now = Now { mono: Mono(50), wall: Wall(2_000_000) };
     next_boot(&mut stored, now.wall).unwrap();
     let engine = Engine::restore(&stored, config(1, None), 2, now).unwrap();
-    let mut node =
-        Node { engine, stored, now, reads_logs: true, unsynced: None, effects: VecDeque::new(), requests: 0 };
+    let mut node = Node {
+        engine,
+        stored,
+        now,
+        reads_logs: true,
+        exited_unnoticed: Vec::new(),
+        unsynced: None,
+        effects: VecDeque::new(),
+        requests: 0,
+    };
     node.input(Input::Blob(BlobEvent::Holding(vec![(BINARY, 100)])));
     node.input(Input::Blob(BlobEvent::Executable(BINARY)));
     assert!(node.obey().is_empty(), "nothing is started before the keeper has said what it holds");

@@ -188,6 +188,9 @@ pub trait Processes {
     /// Probes the health of a running program. The result arrives as
     /// [`ProcessEvent::Checked`](narun_core::plan::ProcessEvent::Checked).
     fn probe(&mut self, probe: PortProbe);
+    /// Sends [`ProcessEvent::Alive`](narun_core::plan::ProcessEvent::Alive) unless the process has exited. This works
+    /// while the keeper hangs.
+    fn check_alive(&mut self, run: RunId, pid: u32);
     /// Sends a signal to the first process of a run, if the run exists. `why` is added to its log.
     fn signal(&mut self, run: RunId, signal: i32, why: Option<String>);
     /// Kills every process of a run.
@@ -226,6 +229,16 @@ impl Processes for KeeperClient {
             // The receiver is gone during node shutdown.
             let _ = inputs.send(event).await;
         });
+    }
+
+    fn check_alive(&mut self, run: RunId, pid: u32) {
+        if !crate::pidfd::has_exited(pid) {
+            let inputs = self.inputs.clone();
+            tokio::spawn(async move {
+                // The receiver is gone during node shutdown.
+                let _ = inputs.send(ProcessEvent::Alive { run }).await;
+            });
+        }
     }
 
     fn signal(&mut self, run: RunId, signal: i32, why: Option<String>) {

@@ -312,6 +312,11 @@ impl Instances {
                 one.notified(notified);
                 Concerns::One(service)
             }
+            ProcessEvent::Alive { run } => {
+                let Some((service, one)) = self.of_run(run) else { return Concerns::Nobody };
+                one.found_alive();
+                Concerns::One(service)
+            }
             // Only jobs have reports.
             ProcessEvent::Reported { .. } | ProcessEvent::KeeperSilent(_) => Concerns::Nobody,
             ProcessEvent::Lost { run } => {
@@ -627,6 +632,11 @@ impl Instances {
             }
         }
         self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
+        for one in here.values_mut().chain(outgoing.values_mut()) {
+            if let Some((run, pid)) = one.ask_if_alive(around.now.mono) {
+                out.act(Effect::CheckAlive { run, pid });
+            }
+        }
         let is_inspected = service.is_some_and(|service| service.current.is_inspected());
         let runs = here.values().chain(outgoing.values()).filter(|_| is_inspected);
         self.inspections.settle(name, runs, around.now.mono, out);

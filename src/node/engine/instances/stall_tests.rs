@@ -124,9 +124,20 @@ fn a_probe_that_a_stall_timed_out_does_not_stop_a_ready_instance() {
 fn a_successor_that_exited_during_a_stall_does_not_replace_its_predecessor() {
     let mut node = updating("order: start-first");
     let run = node.obey()[0].run;
+    node.exited_unnoticed.push(run);
     node.jump(STALL);
     node.input(Input::Process(ProcessEvent::Exited { run, ended: Ended { code: Some(3), ..Ended::default() } }));
     assert_eq!(stops(&mut node), 0);
+}
+
+#[test]
+fn a_program_whose_exit_the_keeper_does_not_report_is_never_ready() {
+    let mut node = updating("order: start-first");
+    let run = node.obey()[0].run;
+    node.exited_unnoticed.push(run);
+    node.wait(Duration::from_secs(5));
+    assert_eq!(stops(&mut node), 0);
+    assert!(!node.engine.view().instances.iter().any(|one| one.run == Some(run) && one.ready));
 }
 
 #[test]

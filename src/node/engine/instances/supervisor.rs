@@ -23,8 +23,8 @@
 //!
 //! A program that reports `STOPPING=1` gets its grace period without a signal, and its exit counts as its own.
 //!
-//! A deadline alone decides nothing, because the node may have been stalled while the program ran well. Every verdict
-//! needs evidence from after its deadline: a failed probe, an exit, or a launch that still does not complete.
+//! A deadline alone decides nothing, because the node or the keeper may have been stalled. Every verdict needs evidence
+//! from after its deadline: a failed probe, an exit, a launch that still does not complete, or a process that is alive.
 //!
 //! [`settle`]: Supervisor::settle
 
@@ -56,12 +56,6 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(15);
 /// The uptime after which a failed update is explained by the current health check rather than by an earlier start's
 /// failure.
 const FAILURE_KNOWN_FOR: Duration = Duration::from_secs(5);
-
-/// How late a wake-up must be to count as a stall of the node.
-const STALLED_AFTER: Duration = Duration::from_millis(250);
-
-/// How long the keeper's events may take to arrive after a stall. Until then, the program may have exited unnoticed.
-const CAUGHT_UP_AFTER: Duration = Duration::from_millis(200);
 
 /// How long a launch that is in progress at the update's deadline may still take. A launch takes milliseconds.
 const LAUNCHED_WITHIN: Duration = Duration::from_secs(2);
@@ -192,6 +186,15 @@ struct ReadyBy {
     noticed: Option<Mono>,
 }
 
+/// The check that a program is still alive when it is due to become ready. The keeper may not have reported its exit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Liveness {
+    Unknown,
+    /// A program that has exited gets no answer.
+    Asked,
+    Confirmed,
+}
+
 /// A stop that the program has announced without a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct OwnStop {
@@ -250,8 +253,7 @@ pub struct Supervisor {
     needs_probes: bool,
     /// Whether the running program was started before this node process.
     is_adopted: bool,
-    /// After a stall, the time before which this start does not become ready.
-    caught_up_at: Option<Mono>,
+    liveness: Liveness,
     /// How many starts of this target failed soon after they became ready. `None` once a start has stayed up.
     short_runs: Option<u32>,
     /// When this target first ran on this node.
@@ -295,7 +297,7 @@ impl Supervisor {
             ran_before: None,
             needs_probes: false,
             is_adopted: false,
-            caught_up_at: None,
+            liveness: Liveness::Unknown,
             short_runs: Some(0),
             first_ran: None,
             slot: 0,
@@ -603,7 +605,6 @@ impl Supervisor {
     }
 
     fn settle_running(&mut self, now: Mono, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
-        self.notice_stall(now);
         self.health = desired.and_then(|desired| desired.health);
         self.needs_probes |= self.health.is_some();
         let was_startup_check = self.is_startup_check;
@@ -612,6 +613,7 @@ impl Supervisor {
         self.proven_after = desired.map_or(READY_AFTER, |desired| desired.proven_after);
         self.watchdog_seconds = desired.map_or(0, |desired| desired.watchdog_seconds);
         if let Phase::Running { pid, since, .. } = self.phase
+            && self.liveness == Liveness::Confirmed
             && self.ready_at().is_some_and(|at| at <= now)
         {
             self.phase = Phase::Running { pid, since, ready: true };
@@ -668,12 +670,16 @@ impl Supervisor {
         self.probe(now, rng)
     }
 
-    /// Delays readiness if the node woke up late. This happens once per start, so that a slow host makes progress.
-    fn notice_stall(&mut self, now: Mono) {
-        let Phase::Running { since, ready: false, .. } = self.phase else { return };
-        if self.phase_deadline().is_some_and(|due| now.since(due.max(since)) > STALLED_AFTER) {
-            self.caught_up_at.get_or_insert(now + CAUGHT_UP_AFTER);
-        }
+    /// The run and its first process, if it becomes ready once it is [found alive](Self::found_alive). Call this
+    /// after [`settle`](Self::settle); it asks once for each start.
+    pub fn ask_if_alive(&mut self, now: Mono) -> Option<(RunId, u32)> {
+        self.ready_at().filter(|at| *at <= now && self.liveness == Liveness::Unknown)?;
+        self.liveness = Liveness::Asked;
+        self.run.zip(self.pid())
+    }
+
+    pub fn found_alive(&mut self) {
+        self.liveness = Liveness::Confirmed;
     }
 
     /// Counts the failure of a program that was ready.
@@ -786,7 +792,7 @@ impl Supervisor {
         self.run = Some(run);
         self.phase = Phase::Starting;
         self.ended_by_itself = false;
-        (self.unwell_after, self.caught_up_at, self.is_adopted) = (None, None, false);
+        (self.unwell_after, self.liveness, self.is_adopted) = (None, Liveness::Unknown, false);
         (self.health, self.checkup) = (desired.health, Checkup::default());
         (self.notified, self.own_stop) = (Notified::default(), None);
         Some(Act::Launch(run))
@@ -1005,7 +1011,7 @@ impl Supervisor {
     fn ready_at(&self) -> Option<Mono> {
         let Phase::Running { since, ready: false, .. } = self.phase else { return None };
         let has_passed = !self.needs_probes || (self.checkup.is_sure() && !self.checkup.is_open());
-        Some(since + self.ready_after).max(self.caught_up_at).filter(|_| has_passed)
+        (has_passed && self.liveness != Liveness::Asked).then(|| since + self.ready_after)
     }
 
     fn phase_deadline(&self) -> Option<Mono> {

@@ -39,10 +39,16 @@ fn exit(code: i32) -> Ended {
     Ended { code: Some(code), signal: None, at: Wall(0), ..Ended::default() }
 }
 
+/// Records the launch of a program that will be found alive.
+fn launch(one: &mut Supervisor, now: Mono, pid: u32) {
+    one.launched(now, pid, Wall(0), Enforced::default());
+    one.found_alive();
+}
+
 fn running(n: u8, rng: &mut ChaCha8Rng) -> Supervisor {
     let mut one = Supervisor::new(target(n));
     assert!(matches!(one.settle(at(Mono(0)), Some(&desired(n)), rng), Some(Act::Launch(_))));
-    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    launch(&mut one, Mono(0), 100);
     one
 }
 
@@ -58,6 +64,10 @@ fn it_waits_for_its_binary_then_starts_and_becomes_ready() {
     assert!(!one.report(0).ready);
     assert_eq!(one.next_deadline(), Some(Mono(10) + READY_AFTER));
     assert_eq!(one.settle(at(Mono(10) + READY_AFTER), Some(&desired(1)), &mut rng), None);
+    assert_eq!(one.ask_if_alive(Mono(10) + READY_AFTER), one.run().zip(Some(100)));
+    assert_eq!((one.report(0).ready, one.next_deadline(), one.ask_if_alive(Mono(5_000))), (false, None, None));
+    one.found_alive();
+    assert_eq!(one.settle(at(Mono(5_000)), Some(&desired(1)), &mut rng), None);
     assert!(one.report(0).ready);
 }
 
@@ -103,7 +113,7 @@ fn fails(one: &mut Supervisor, rng: &mut ChaCha8Rng, times: u32, code: i32) -> M
         now = one.next_deadline().unwrap_or(now).max(now);
         if one.is_idle() {
             assert!(matches!(one.settle(at(now), Some(&desired(1)), rng), Some(Act::Launch(_))));
-            one.launched(now, 100, Wall(0), Enforced::default());
+            launch(one, now, 100);
         }
         one.exited(now, exit(code));
         assert_eq!(one.settle(at(now), Some(&desired(1)), rng), None);
@@ -130,7 +140,7 @@ fn what_fails_again_and_again_is_shown_as_a_crash_loop_and_never_given_up() {
     // The program finally works, and its earlier failures are forgotten.
     let due = one.next_deadline().unwrap();
     assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
-    one.launched(due, 100, Wall(0), Enforced::default());
+    launch(&mut one, due, 100);
     one.settle(at(due + READY_AFTER), Some(&desired(1)), &mut rng);
     let report = one.report(0);
     assert_eq!((report.state(), report.error.is_some()), (State::Running, true), "still reported while it is up");
@@ -160,7 +170,7 @@ fn what_ends_well_is_started_again_after_a_second_for_ever() {
         let due = one.next_deadline().unwrap();
         assert_eq!(due.since(now), Duration::from_secs(1));
         assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
-        one.launched(due, 100, Wall(0), Enforced::default());
+        launch(&mut one, due, 100);
         now = due;
     }
     // A program that always exits before it is ready is a crash loop too.
@@ -262,7 +272,7 @@ fn what_an_older_version_had_given_up_is_started_after_the_upgrade() {
     let remembered = || Supervisor::new(target(1)).remembering(Some(&report));
     let mut again = remembered();
     assert!(matches!(again.settle(at(Mono(9)), Some(&under(Restart::OnFailure)), &mut rng), Some(Act::Launch(_))));
-    again.launched(Mono(9), 100, Wall(0), Enforced::default());
+    launch(&mut again, Mono(9), 100);
     again.exited(Mono(9), exit(1));
     again.settle(at(Mono(9)), Some(&desired(1)), &mut rng);
     let told = again.report(0);
@@ -383,7 +393,7 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = Supervisor::new(target(1));
     one.settle(at(Mono(0)), Some(&checked(1)), &mut rng);
-    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    launch(&mut one, Mono(0), 100);
     probe(&mut one, Mono(0), Some("refused"), &mut rng);
     assert_eq!(one.settle(at(Mono(99)), Some(&checked(1)), &mut rng), None);
     probe(&mut one, Mono(2_000), Some("refused"), &mut rng);
@@ -424,7 +434,7 @@ fn a_start_that_never_became_healthy_is_reported_until_a_later_one_is_ready() {
             match one.settle(at(now), Some(&checked(1)), &mut rng) {
                 Some(Act::Probe(name)) => _ = one.probed(now, name, wrong.map(str::to_owned)),
                 Some(Act::Signal(..)) => one.exited(now, exit(0)),
-                Some(Act::Launch(_)) => one.launched(now, 101, Wall(0), Enforced::default()),
+                Some(Act::Launch(_)) => launch(one, now, 101),
                 _ => {}
             }
         }
@@ -469,7 +479,7 @@ fn a_program_that_has_passed_its_checks_becomes_ready_between_two_probes() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = Supervisor::new(target(1));
     one.settle(at(Mono(0)), Some(&checked(1)), &mut rng);
-    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    launch(&mut one, Mono(0), 100);
     let due = Mono(0) + READY_AFTER;
     (50..due.0).step_by(100).for_each(|now| probe(&mut one, Mono(now), None, &mut rng));
     assert_eq!(one.next_deadline(), Some(due));
@@ -481,7 +491,7 @@ fn a_program_that_has_passed_its_checks_becomes_ready_between_two_probes() {
 fn healthy(rng: &mut ChaCha8Rng) -> Supervisor {
     let mut one = Supervisor::new(target(1));
     one.settle(at(Mono(0)), Some(&checked(1)), rng);
-    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    launch(&mut one, Mono(0), 100);
     probe(&mut one, Mono(0), None, rng);
     probe(&mut one, Mono(1_000), None, rng);
     one.settle(at(Mono(1_200)), Some(&checked(1)), rng);
@@ -529,7 +539,7 @@ fn an_extended_start_is_neither_stopped_nor_rolled_back_until_its_time_is_up() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = Supervisor::new(target(1));
     one.settle(at(Mono(0)), Some(&checked(1)), &mut rng);
-    one.launched(Mono(0), 100, Wall(0), Enforced::default());
+    launch(&mut one, Mono(0), 100);
     one.notified(Notified { start_until: Some(Mono(60_000)), ..Notified::default() });
     probe(&mut one, Mono(59_000), Some("not ready"), &mut rng);
     assert_eq!((one.settle(at(Mono(59_000)), Some(&checked(1)), &mut rng), one.is_late()), (None, None));
@@ -567,12 +577,12 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     one.settle(at(Mono(2_000)), Some(&checked(1)), &mut rng);
     one.exited(Mono(2_000), exit(0));
     assert!(matches!(one.settle(at(Mono(2_000)), Some(&checked(1)), &mut rng), Some(Act::Launch(_))));
-    one.launched(Mono(2_000), 101, Wall(0), Enforced::default());
+    launch(&mut one, Mono(2_000), 101);
     // A crash does not reset the deadline.
     one.exited(Mono(20_000), exit(1));
     one.settle(at(Mono(20_000)), Some(&checked(1)), &mut rng);
     assert!(matches!(one.settle(at(Mono(21_000)), Some(&checked(1)), &mut rng), Some(Act::Launch(_))));
-    one.launched(Mono(21_000), 102, Wall(0), Enforced::default());
+    launch(&mut one, Mono(21_000), 102);
     probe(&mut one, Mono(26_900), Some("refused"), &mut rng);
     assert_eq!((one.is_late(), one.next_deadline()), (None, Some(Mono(27_000))));
     probe(&mut one, Mono(27_000), Some("refused"), &mut rng);
@@ -608,7 +618,7 @@ proptest! {
                         asked = true;
                     }
                 }
-                Step::Launched if asked => { (asked, alive) = (false, true); one.launched(now, 1, Wall(0), Enforced::default()); }
+                Step::Launched if asked => { (asked, alive) = (false, true); launch(&mut one, now, 1); }
                 Step::Failed if asked => { asked = false; one.launch_failed(now, "x".into()); }
                 Step::Exited if alive => { alive = false; one.exited(now, exit(1)); }
                 Step::KeeperLost => { (asked, alive) = (false, false); one.keeper_lost(at(now)); }
