@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use narun_core::ids::{BlobHash, RunId, ServiceName};
 use narun_core::plan::GivenSecret;
-use narun_engine::apps::view::AppOutcome;
+use narun_crdt::app::Part;
+use narun_engine::apps::view::{AppOutcome, AppRevisionView};
 use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceView, ServiceView};
 use narun_spec::RunMode;
@@ -189,13 +190,17 @@ impl Rollouts {
             }
         }
         if release.is_part && world.runs(run.host) {
-            check_return(world, history, run);
+            check_return(world, history, &self.healthy, run);
         }
     }
 }
 
+fn is_pending_rollback(it: &AppRevisionView) -> bool {
+    it.revision.cause == ROLLBACK && it.revision.undoes.is_none() && it.outcome != AppOutcome::Healthy
+}
+
 /// An instance of an automatic rollback gets the code and the secrets that its part ran before the failed `up`.
-fn check_return(world: &World, history: &History, run: &Run) -> Option<()> {
+fn check_return(world: &World, history: &History, healthy: &BTreeSet<(ServiceName, String)>, run: &Run) -> Option<()> {
     let (view, service) = (world.view(run.host), run.service());
     let (failed, before) = history.before_up.get(team_of(service.as_str())?)?;
     let app = view.apps.all.get(&view.apps.owners.get(service)?.app)?;
@@ -217,22 +222,31 @@ fn check_return(world: &World, history: &History, run: &Run) -> Option<()> {
     let number = |mark: &str| mark.trim_start_matches('m').parse::<u64>().ok();
     let undone = &app.history.iter().find(|it| it.id == *failed)?.revision;
     let is_kept = undone.part(service).is_some_and(|it| it.stamp == part.stamp);
-    let spec = &view.service(service.as_str())?.current.spec;
+    let shown = view.service(service.as_str())?;
+    let spec = &shown.current.spec;
+    let lists_code = |it: &AppRevisionView| {
+        let has_code = |part: &Part| {
+            shown.history.iter().any(|of| of.number == part.revision && mark_in(&of.spec.args) == run.mark())
+        };
+        it.revision.part(service).is_some_and(has_code)
+    };
+    let mut listing = app.history.iter().filter(|it| it.id.number < failed.number && lists_code(it));
     let has_failed = rollback.undoes.as_ref().is_some_and(|failure| failure.service == *service);
     let result = match () {
         // A new image that has started on its volumes is not downgraded.
         () if is_kept && !has_failed && spec.container.image.is_some() && spec.uses_volumes() => return None,
-        // Later code has run too, on a host that has lost power since.
+        // Later code has run too and was not rolled back, but its instances were between two runs at the `up`.
         () if !is_kept
             && number(&run.mark()) > number(mark)
-            && history.had_fault(|fault| matches!(fault, Fault::PowerCut(_))) =>
+            && healthy.contains(&(service.clone(), run.mark()))
+            && listing.clone().any(|it| !matches!(it.outcome, AppOutcome::RolledBack(_))) =>
         {
             return None;
         }
+        // The user had already left the code that ran, with a rollback that the `up` replaced before it took effect.
+        () if run.mark() != *mark && listing.any(is_pending_rollback) => return None,
         () if run.mark() != *mark => {
-            let is_incomplete = |it: &narun_engine::apps::view::AppRevisionView| {
-                it.revision.tag == *mark && it.outcome != AppOutcome::Healthy
-            };
+            let is_incomplete = |it: &AppRevisionView| it.revision.tag == *mark && it.outcome != AppOutcome::Healthy;
             let cause = match () {
                 () if app.history.iter().any(is_incomplete) => ", whose revision had not completed",
                 () if history.had_fault(|fault| matches!(fault, Fault::Partition(_))) => {
