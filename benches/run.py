@@ -56,7 +56,7 @@ SECTIONS = {
     "instances": Section(15, "s6-svscan"),
     "folders": Section(15, "rsync"),
     "api": Section(30),
-    "updates": Section(40, "h2load nft nginx"),
+    "updates": Section(40, "curl h2load nft nginx"),
     "routes": Section(130, "caddy curl h2load nft nginx"),
     "images": Section(65, "busybox docker-registry nft skopeo tc umoci"),
     # These results do not depend on the machine's load.

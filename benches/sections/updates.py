@@ -46,6 +46,17 @@ def load(seconds: int) -> list[Request]:
     return [Request(start / 1e6, status, duration / 1e6) for start, status, duration in rows]
 
 
+def last_unanswered(until_time: float) -> float:
+    """Sends requests on new connections, and abandons those that hang. Returns when the last bad one was sent."""
+    curl = ["curl", "--disable", "--silent", "--fail", "--max-time", str(HANGS_AFTER_S), "-o", "/dev/null"]
+    request = ["-d", "x", "-H", "host: web.test", f"http://{network.address(0)}/"]
+    last = 0.0
+    while (began := time.time()) < until_time:
+        if subprocess.run([*network.on(None), *curl, *request], check=False).returncode != 0:
+            last = began
+    return last
+
+
 def deploy(node: Node, tag: str, fields: Spec) -> None:
     spec = {"name": "web", "tag": tag, "ports": [{"name": "http"}], "routes": [{"host": "web.test", "tls": "off"}]}
     node.deploy(spec | fields, "./backend", "--wait")
@@ -97,6 +108,7 @@ def silent_host(cluster: Cluster) -> None:
         network.cut_off(HOSTS - 1)
         lost = time.time()
         cluster.nodes[-1].kill()
+        record("updates.avoided", max(0.0, last_unanswered(lost + SILENT_S) - lost), "s")
     bad = [it for it in requests.result() if it.status != 200 or it.seconds > HANGS_AFTER_S]
     record("updates.silent", max([0.0, *(it.start + it.seconds - lost for it in bad)]), "s")
 
