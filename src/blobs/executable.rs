@@ -3,6 +3,8 @@
 //! An executable is written to a temporary file, hashed and renamed, unless its fetch has left an `early_copy`. It may
 //! run before it is synced because its blob is durable: the node rehashes all executables at startup and recreates
 //! those damaged by a power failure.
+//!
+//! An executable is a copy of its blob, not a link, so a program that modifies itself does not damage the blob.
 
 use std::fs::{self, File, Permissions};
 use std::io;

@@ -1,6 +1,9 @@
 //! Unpacks releases, and stores the results of builds. Shell.
 //!
 //! The executable form of a release's index is the directory `bin/<hash>`.
+//!
+//! The revision of a build's result also keeps the index of the source folder, which identifies the build and lists
+//! changed files.
 
 use std::fs::File;
 use std::io::{self, Read};

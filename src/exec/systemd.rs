@@ -1,5 +1,8 @@
 //! Support for programs written for systemd: listening sockets (sd_listen_fds(3)) and a socket for status notifications
 //! (sd_notify(3)). Shell.
+//!
+//! A notification socket is accessible only to the program's user or in the instance's mount namespace, so the keeper
+//! need not identify senders, which may already have exited.
 
 use std::fs;
 use std::io::{self, IoSlice, Read};

@@ -8,6 +8,8 @@
 //! `resolve` opens absolute paths from specifications, which may contain the host's own links.
 //!
 //! Without the feature `host`, `paths` replaces `descriptors`. That suits only a client, where no program interferes.
+//!
+//! The step runner has only the step's own privileges, so it uses ordinary paths.
 
 #[cfg(feature = "host")]
 pub mod resolve;

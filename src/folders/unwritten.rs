@@ -2,6 +2,9 @@
 //!
 //! A file beside the volume has a fingerprint of its names, sizes and modification times. Owners and modes are left
 //! out, because entrypoints set them at each start.
+//!
+//! An unwritten volume does not bind its instance to the node. If the node fails between the first write and its next
+//! scan, the instance starts elsewhere, and the two copies are a problem when the node returns.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,7 @@
 //! Decompresses a layer into the store, and computes its digests on the way. Shell. Blocks.
+//!
+//! Nodes transfer only the chunks of a layer that they lack. The archive has the time of each file in its header, so a
+//! build that changes all file times changes every chunk with a header, even if the contents are equal.
 
 use std::io::{self, Read};
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! An *implicit* volume is derived from a revision's specification and image whenever they are read. It is neither
 //! stored nor part of the launch hash, so the revisions of earlier versions have it too, and no instance is replaced
 //! for it.
+//!
+//! A node before 0.14.0 derives no volumes, and may take such an instance over while its node is down.
 
 use std::path::Path;
 

@@ -1,5 +1,8 @@
 //! Token rules, and the exchange of a CI job's OIDC token for an API token. Wiring around
 //! [`narun_engine::access::oidc`].
+//!
+//! The node that receives an OIDC token verifies it and creates an ordinary token, so no other node needs to reach the
+//! issuer.
 
 use std::time::Duration;
 

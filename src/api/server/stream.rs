@@ -2,6 +2,8 @@
 //!
 //! Items may have IDs. A client that reconnects with the last ID, as browsers do automatically, resumes after that
 //! item.
+//!
+//! The web UI uses WebSockets for all streams, because browsers open only six other connections to one host.
 
 use std::io;
 use std::time::Duration;

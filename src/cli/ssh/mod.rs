@@ -1,7 +1,8 @@
 //! Reaches hosts with the user's own `ssh`, so that their configuration, agent and host key checks apply.
 //!
 //! `process` runs a command there as root. `relay` uses it to run `narun relay`, which is in `serve`. Both ends speak
-//! HTTP/2 over the command's input and output, and each `CONNECT` request is one connection to the node.
+//! HTTP/2 over the command's input and output, and each `CONNECT` request is one connection to the node. A command thus
+//! logs in once, however many requests and streams it has, and needs no forwarding in `sshd`.
 
 pub(crate) mod destination;
 pub(crate) mod process;

@@ -661,7 +661,8 @@ impl Instance {
         self.told.as_ref().map(|told| told.state.notified()).unwrap_or_default()
     }
 
-    /// The end of the grace period, if the program has extended it beyond `now`.
+    /// The end of the grace period, if the program has extended it beyond `now`. The keeper applies it only to the
+    /// stops that it completes itself, and never to an expired lease.
     pub(super) fn extended_grace(&self, now: Instant) -> Option<Instant> {
         let until = now + self.notified().stop_until?.since(boot_clock());
         Some(self.grace_limit.map_or(until, |limit| limit.min(until))).filter(|until| *until > now)

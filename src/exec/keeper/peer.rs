@@ -1,4 +1,7 @@
 //! Authorizes the keeper's clients: only processes of the same user that are not instances. Shell.
+//!
+//! The descendants of all keepers are refused. A keeper before 0.13.0 recognizes the instances of other keepers only by
+//! their cgroup or PID namespace.
 
 use std::os::fd::AsFd;
 use std::path::Path;

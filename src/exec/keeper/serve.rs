@@ -96,7 +96,8 @@ pub(super) struct Keeper {
     kills: BTreeSet<(Instant, RunId)>,
     /// The expiry times of leases.
     leases: BTreeMap<RunId, Mono>,
-    /// When the runs that have a time limit reach it.
+    /// When the runs that have a time limit reach it. The node enforces the limit too, because keepers before 0.14.0 do
+    /// not.
     timeouts: BTreeMap<RunId, Instant>,
     freezes: BTreeMap<InstanceId, freeze::Freeze>,
     /// The runs by their epoll numbers, which are never reused.

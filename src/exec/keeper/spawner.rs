@@ -4,7 +4,7 @@
 //! A fork of the keeper would hold the secrets of other runs, and cost more with every run in the table. The spawner is
 //! a new execution of the keeper's binary, and never sees a plan. It receives only the flags of the fork, the cgroup
 //! and the child's end of the report socket, on which the child then waits for its [`order`]. With CLONE_PARENT, the
-//! child is the keeper's own.
+//! child is the keeper's own. Until its exec, it has the spawner's command line.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -60,6 +60,7 @@ impl Spawner {
             Ok((errno @ ..0, _)) => Ok(Err(Errno::from_raw(-errno))),
             Ok((child, _)) => Ok(Ok(Pid::from_raw(child))),
             Err(error) => {
+                // This start fails, because a second attempt could share its report socket with a child of the first.
                 tracing::warn!(error = %why(&error), "the spawner has not responded");
                 self.discard();
                 Err(if error.kind() == ErrorKind::TimedOut { Errno::ETIMEDOUT } else { Errno::ESRCH }.into())

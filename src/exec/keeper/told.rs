@@ -1,4 +1,8 @@
 //! The socket on which a program sends sd_notify(3) messages. Shell; `notifications` interprets them.
+//!
+//! The keeper reads the socket, so that no message is lost while the node restarts. It reports the program's requests
+//! as one state: after a change, before each probe result, and after its table. The node's supervisor applies them to
+//! its deadlines.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

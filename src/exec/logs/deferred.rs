@@ -4,6 +4,7 @@
 //! of an instance can overlap with a run under an older keeper: during a start-first update, or as a `preDeploy`
 //! command. The new run's keeper then writes to a log of its own, `deferred/<keeper's number>` in the instance's log
 //! directory. Once no other keeper has a run of the instance, the deferred logs are appended to the instance's log.
+//! Until then, queries read both logs, and followers read only the instance's.
 
 use std::fs;
 use std::path::{Path, PathBuf};

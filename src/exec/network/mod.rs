@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The kernel deletes the worker's nftables table when the worker exits, so the keeper then kills all runs with a
-//! handle.
+//! handle. A restart of the node has no effect on networks, because each run's address is in the keeper's table.
 
 mod handle;
 mod watchdog;

@@ -1,7 +1,8 @@
 //! Keeps the runs of [teams](narun_core::teams) on the host's network from the private addresses of others. Shell.
 //!
 //! The worker has a second nftables table, which recognizes a run's sockets by their cgroup. It needs no subnet, so it
-//! also works on a host without images.
+//! also works on a host without images. A run is entered before its program starts, and the chains precede the
+//! translation of published ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,5 +1,9 @@
 //! Moves a process into the namespaces of a running one, so that a health check command sees what the instance sees.
 //! Shell.
+//!
+//! The command is in another Landlock domain, so it can signal the instance's processes but not open their
+//! `/proc/PID/fd`. Its terminal belongs to the host's `devpts`: in an image, `/dev/tty` works, but tty(1) finds no
+//! name.
 
 use std::fs::{self, File};
 use std::io;

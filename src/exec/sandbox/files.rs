@@ -6,6 +6,9 @@
 //!
 //! Secrets are mounted from memory ([`Memory`]). In the working directory their mount point is an empty file, so no
 //! value reaches the disk.
+//!
+//! Each file of a shared directory has the modification time for its own content, so an update leaves unchanged files
+//! alone.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A layer without either mark is unpacked again from scratch. Only the node's user can enter the pool, because layers
-//! contain set-user-ID programs.
+//! contain set-user-ID programs. A blob is hashed before it is unpacked; the unpacked files are not hashed again.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -3,6 +3,9 @@
 //! Each node numbers the entries for the requests that it serves. It writes an entry before it responds, and reports
 //! its latest entries in the roster once they are durable. Every node stores all entries: those that it sees in the
 //! roster, and those that it fetches from other members (`fetch`). Numbers that no member has are shown as a gap.
+//!
+//! A node that is killed between a change and its entry loses that entry, and a power failure loses the entries of the
+//! last tenth of a second.
 
 pub mod fetch;
 mod import;

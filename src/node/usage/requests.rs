@@ -1,4 +1,7 @@
 //! The requests that this node's proxy has served for each service, by minute, for the last hour. Pure.
+//!
+//! The figures come from the counters that the node polls anyway, so serving a request costs nothing more. They are
+//! kept in memory, and a restart of the node loses them.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,8 @@
 //! Runs hyper on a client connection, and enforces the connection's time limits. Shell.
 //!
 //! hyper keeps 16 KiB of buffers for an HTTP/1.1 connection. An idle connection is therefore *parked*: hyper returns
-//! the stream, and gets it back with the first bytes of the next request.
+//! the stream, and gets it back with the first bytes of the next request. An idle HTTP/2 connection keeps the buffers
+//! of the `h2` crate, at least 24 KiB.
 
 use std::future::poll_fn;
 use std::io;

@@ -68,7 +68,8 @@ pub(crate) struct Ingress {
     connections: AtomicUsize,
     /// The number of connections for which the file descriptors suffice, if a third of them has a request open.
     connections_possible: u64,
-    /// The file descriptors that connections to instances may take. One HTTP/2 client can need many of them.
+    /// The file descriptors that connections to instances may take. One HTTP/2 client can need many of them. They are a
+    /// quarter of the limit, and a request that needs another one gets status 503.
     upstream_files: Arc<Semaphore>,
 }
 

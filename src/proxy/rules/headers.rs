@@ -1,4 +1,6 @@
 //! The headers that concern only one connection, and the translation between HTTP/1.1 and HTTP/2. Pure.
+//!
+//! No `Via` header is added, although RFC 9110 asks for one: by default, nginx stops compressing when it sees one.
 
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, Entry, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,

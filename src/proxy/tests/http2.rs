@@ -1,4 +1,10 @@
 //! HTTP/2 from clients and to instances.
+//!
+//! The `httpwg` 0.2.5 suite for RFC 9113 passes 89 of its 107 cases. In 12 others, the `h2` crate closes the connection
+//! with `PROTOCOL_ERROR` where the RFC names a more specific code. Five send a malformed request that gets a response
+//! instead of a stream error: white space around a field value, a pseudo-header in the trailers, `CONNECT` without an
+//! authority, and a `Host` that differs from `:authority`, which the proxy replaces. In one case, the suite panics
+//! because the connection ends within a frame.
 
 use std::convert::Infallible;
 

@@ -1,6 +1,8 @@
 //! Schedules one node's fetch of one blob: which nodes to connect to, and which piece to request from each. Pure.
 //!
 //! Times are durations since the start of the fetch, because a piece may take less than a millisecond.
+//!
+//! Sources are not ranked by speed, because a faster source has capacity for its next request sooner.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

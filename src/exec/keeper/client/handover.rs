@@ -4,6 +4,8 @@
 //! A keeper passes a service's sockets only to the programs of that service. The node therefore has the keeper launch a
 //! helper under the service's name: narun itself, which sends the sockets that it inherits to the node and exits. This
 //! works with every keeper that can hold sockets, and needs no privileges.
+//!
+//! Forwarded ports belong to one run, and need no handover.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};

@@ -1,4 +1,6 @@
 //! Finds the keepers of a data directory when its node starts, and starts one of this version if there is none. Shell.
+//!
+//! A new keeper takes the free directory with the lowest number.
 
 use std::path::{self, Path};
 use std::sync::Arc;

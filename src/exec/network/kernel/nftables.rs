@@ -54,7 +54,7 @@ impl Batch {
         self.push(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, |table| table);
     }
 
-    /// Creates the table, which belongs to the socket that commits this batch.
+    /// Creates the table, which belongs to the socket that commits this batch. That requires Linux 5.12.
     pub(crate) fn add_owned_table(&mut self) {
         // nft_table_attributes
         self.push(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE | libc::NLM_F_EXCL, |table| {

@@ -1,4 +1,6 @@
 //! Stacks an image's layers under a writable layer that lasts for one run. Shell.
+//!
+//! The writable layer counts against the quota of the working directory, `diskMB`.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;

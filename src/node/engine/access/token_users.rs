@@ -2,6 +2,8 @@
 //!
 //! Only the host that starts a program knows whether a name is an alias of root, so the launch plan lists the users to
 //! check. A program outlives the token that deployed it, so a node never forgets such a user or team.
+//!
+//! A revision records the last team that has changed its service, for nodes that join later.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,8 @@
 //!
 //! The dry run of a deploy shows which members will run a binary. When its upload begins, the receiving node sends them
 //! a [`Message::Prefetch`]. This only saves time: the revision makes each node fetch whatever it still lacks, and a
-//! binary that no revision names is swept like an upload.
+//! binary that no revision names is swept like an upload. The receiving node is a holder of the pieces that have
+//! arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

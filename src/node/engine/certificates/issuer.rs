@@ -8,6 +8,8 @@
 //!
 //! Each step is derived from the host's record, and its result is stored there. The ingress nodes confirm an order
 //! before it is completed, so a certificate is never issued for an order or a key that only the issuer knows.
+//!
+//! Completing an order begins with a request for its state, so a repetition yields the same certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

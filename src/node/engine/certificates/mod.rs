@@ -5,6 +5,9 @@
 //! does the `serving`: it gives certificates and challenges to its proxy, and checks users' own certificates.
 //! `self_check` ends a backoff when a name has moved, `rotation` replaces all keys, `settings` handles users' other
 //! requests, and `view` reports.
+//!
+//! The lease exists only while there is something to order or to delete. Releases before 0.13 relay the documents about
+//! certificates without reading them.
 
 mod issuer;
 pub(crate) mod rotation;

@@ -1,6 +1,9 @@
 //! Combines a specification with the configuration of its container image. Pure.
 //!
 //! The specification always wins. The results are derived when needed, and never stored.
+//!
+//! Only a `health` field turns on automatic rollbacks by default. With the image's `HEALTHCHECK`, they need
+//! `rollback: auto`.
 
 use std::borrow::Cow;
 use std::path::PathBuf;

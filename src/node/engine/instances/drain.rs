@@ -6,6 +6,10 @@
 //! ```text
 //! running --port accepts--> ready --planned stop--> draining --drained, or time is up--> stop signal
 //! ```
+//!
+//! While the proxy is being replaced, both the old and the new proxy must report the run as drained. Without a proxy,
+//! the signal is sent at once. A restarted node starts an interrupted drain again. The probe that waits for the port
+//! ends when the instance is ready, and never restarts the program.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

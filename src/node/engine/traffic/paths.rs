@@ -1,4 +1,6 @@
 //! What follows from the [`Paths`] that the proxies report: for rollouts, and for this node's health path. Pure.
+//!
+//! Nothing waits for a node without a report, such as one that runs 0.13.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! The sockets and the launch plan of this node's proxy. Pure.
+//!
+//! The proxy is the instance `narun.proxy-0`. It runs without capabilities, and under Landlock.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,4 +1,7 @@
 //! Lists everything that a request names, replaces or feeds. Pure.
+//!
+//! The match on requests is exhaustive, so a new request does not compile until it is classified. For a change of a
+//! secret, the engine first asks the ledger which queued jobs use it, and refuses the change if it gets no response.
 
 mod inputs;
 mod references;
