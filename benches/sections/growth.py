@@ -1,4 +1,14 @@
-"""Memory and disk use of three nodes while they run three times as many jobs as their queue keeps."""
+"""Memory and disk use of three nodes while they run three times as many jobs as their queue keeps.
+
+`benches/all.sh growth` runs 30,000 jobs, and fails if a figure grows by 10% during the last 10,000. These are the sums
+over the three nodes, with the build of `scripts/test.sh -O` on two cores:
+
+| After       | Anonymous memory of the nodes | Disk space | Files  | Directories |
+|-------------|-------------------------------|------------|--------|-------------|
+| 10,000 jobs | 196 MiB                       | 287 MiB    | 30,085 | 30,063      |
+| 20,000 jobs | 255 MiB                       | 365 MiB    | 34,830 | 34,773      |
+| 30,000 jobs | 260 MiB                       | 371 MiB    | 33,741 | 33,657      |
+"""
 
 import os
 import time

@@ -166,7 +166,8 @@ impl Content {
         self.revisions.is_empty()
     }
 
-    /// The oldest revisions that must be dropped to fit new revisions of these sizes. Those `in_use` are dropped last.
+    /// The oldest revisions that must be dropped to fit new revisions of these sizes. Those `in_use` are dropped last,
+    /// because a node keeps only the files of retained revisions.
     fn surplus(&self, new: &[usize], in_use: &BTreeSet<RevisionId>) -> Vec<RevisionId> {
         let (mut count, mut len) = (new.len(), new.iter().sum::<usize>());
         let has_space = |(id, body): &(&RevisionId, &Vec<u8>)| {

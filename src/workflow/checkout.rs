@@ -1,7 +1,8 @@
 //! Fetches a step's source code. Shell.
 //!
 //! The server decides what a checkout contains. The node's cached repository only saves transfers: it is updated from
-//! the server first, and the checkout then gets from it exactly what it would have fetched from the server.
+//! the server first, and the checkout then gets from it exactly what it would have fetched from the server. Nothing
+//! refers to the cached repository afterwards, so it can be removed at any time.
 
 mod address;
 mod git;

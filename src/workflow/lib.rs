@@ -1,11 +1,13 @@
 //! Runs one step of a workflow. Shell.
 //!
-//! A step is a job whose program is narun itself. A [`Recipe`] describes what to do, and a [`Context`] provides the
-//! inputs and the results of earlier steps. The runner executes the step's phases and writes a [`Report`] to its
-//! working directory, which the node reads.
+//! A step is a job whose program is narun itself. A [`Recipe`] (JSON in an argument) describes what to do, and a
+//! [`Context`] provides the inputs and the results of earlier steps. The runner executes the step's phases and writes a
+//! [`Report`] to its working directory, which the keeper reads before it removes the directory.
 //!
 //! The runner runs as the step's user and in its sandbox, so it has no more privileges than the scripts that it starts.
-//! Steps that only run a program do not need the runner (see `plain_step` in `narun-exec`).
+//! Steps that only run a program do not need the runner (see `plain_step` in `narun-exec`). A step needs it for a
+//! timeout, secrets, a checkout, a workspace, artifacts, a plan, a stored program, a final script or namespaces, for
+//! example, and on a node without cgroups. A test compares the two paths.
 
 mod archive;
 mod cache;

@@ -4,6 +4,15 @@
 //! the data directory, and the installed one hands over to it at every start while that is the newer of the two.
 //!
 //! The options `--switched`, `--trial-failed` and `--self-test` of `narun start` are a contract between versions.
+//!
+//! If a trial fails, the previous binary is executed by:
+//!
+//! - the engine, if the new binary is not healthy in time;
+//! - `narun start`, if it returns an error or panics;
+//! - the signal handler of `narun_exec::replace`, if it crashes or hangs until the alarm;
+//! - the next `narun start`, which finds the unfinished trial of a killed process.
+//!
+//! The first three are code of the new binary, and the self-test shows that it gets that far.
 
 mod shelf;
 mod state;

@@ -2,6 +2,9 @@
 //!
 //! A disconnected member redials immediately, whether or not it misbehaved. Without a ban, a faulty or malicious node
 //! would cost its peers a handshake and a burst several times a second, indefinitely.
+//!
+//! A *strike* is an oversized frame, a malformed greeting, or minutes of traffic above the rate limit. An excess
+//! connection or stream is refused without a strike, because a copy of a node could otherwise get the real node banned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

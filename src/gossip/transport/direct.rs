@@ -2,7 +2,9 @@
 //!
 //! Noise and yamux copy each byte several times, wake a task for each 16 KiB, and cannot use the CPU's AES
 //! instructions. A direct connection arrives on the same port, and its handshake is subject to the same limits. It is
-//! then diverted from libp2p.
+//! then diverted from libp2p. If the dial fails, the transfer uses an ordinary stream.
+//!
+//! `libp2p-tls` is not an alternative: it would keep yamux and ChaCha20, and add a second cryptography library.
 
 use std::io;
 use std::net::SocketAddr;

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! TLS authenticates both ends by their node keys, so the relay can neither read the stream nor open one in another's
-//! name. The target also dials the opener. If that works, later streams need no relay.
+//! name. The target also dials the opener. If that works, later streams need no relay. All three nodes must run 0.14.0
+//! or later.
 
 use std::io;
 use std::pin::pin;
@@ -40,7 +41,8 @@ const DELIVER: u8 = 2;
 const ACCEPTED: u8 = 1;
 const UNSUPPORTED: u8 = 0;
 
-/// The protocols that may be relayed. Gossip and the ledger have their own ways around a missing connection.
+/// The protocols that may be relayed. Gossip and the ledger have their own ways around a missing connection. The
+/// connections of `narun forward` are not relayed, and the traffic of routes uses the tunnel port.
 const RELAYED: [Protocol; 8] = [
     Protocol::Blobs,
     Protocol::Pieces,

@@ -1,7 +1,13 @@
 //! The versions of the ledger's rules. Pure.
 //!
 //! All voters must compute the same state from the same log, so the rules of a release apply only from a log entry on.
-//! The leader proposes that entry once every member runs the release.
+//! The leader proposes that entry once every member runs the release. Before that entry, a command that an earlier
+//! voter could not read in full is rejected (`Command::needs`). After it, only members of that release or a later one
+//! are chosen as voters.
+//!
+//! Nodes learn of an upgrade from their renewals, so a request that depends on the rules of 0.13.0 waits while all
+//! members support them and the node has not seen them apply. The rules of 0.14.0 need no such wait: the leader
+//! proposes them in the same entry as those of 0.13.0, before it grants a lease.
 
 /// The rules of a release. A number rather than an enum, so that a node can read the rules of later releases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]

@@ -2,6 +2,8 @@
 //!
 //! A response is *late* if it takes longer than the usual timeout of its request. Only late responses stretch a
 //! timeout. A missing response does not, so a node that is down or partitioned never delays a failover.
+//!
+//! Sessions are not stretched. A singleton needs two renewals within 1.5 s, which limits round trips to about 0.6 s.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Carries one TCP connection to a port of an instance on this node. A shell.
+//!
+//! Each connection of `narun forward` is one WebSocket and one session, in the format of `narun exec`. This node
+//! connects to the port itself, so no proxy is needed. The client holds one more WebSocket to learn that its token has
+//! ended.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,9 @@
 //! Passes a client's input to a job's terminal or pipe. A shell.
+//!
+//! The keeper holds the master side of a terminal, copies its output to the log, and gives the node a duplicate file
+//! descriptor for input. It hands out a pipe only once. If the session, the node or the API's connection to the node
+//! ends before a piped input is complete, the keeper kills the job: bytes in flight may be lost, so the input can
+//! neither continue nor end.
 
 use std::io::IsTerminal;
 use std::os::fd::AsFd;

@@ -4,6 +4,9 @@
 //! one way and [`Typed`] the other. `serve` responds from a job's log (`exec::logs::events`), or directly from a
 //! command's input and output. Sessions apply backpressure: a command whose output is not read blocks at its next
 //! write, as in a pipe. A job keeps running, since its output goes to disk.
+//!
+//! A command starts like a health check command, and the keeper passes the ends of its pipes to the node. It ends when
+//! its instance or the node's process exits.
 
 mod forward;
 mod input;

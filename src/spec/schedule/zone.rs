@@ -4,6 +4,8 @@
 //! bounds that hold for every zone since 1970, which the calendar tests check: offsets are within [`OFFSET_MAX`] of
 //! UTC, and no clock changes twice within [`WINDOW`]. Instants are seconds since 1970-01-01T00:00:00Z. Local times are
 //! counted the same way, as if the wall clock showed UTC.
+//!
+//! Nodes that were built with different releases of the database can disagree about slots after a zone's rules change.
 
 use std::collections::BTreeMap;
 use std::fmt;

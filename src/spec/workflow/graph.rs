@@ -1,6 +1,7 @@
 //! Decides which steps of a workflow run are next. Pure.
 //!
-//! The result depends only on the state of all steps, so it does not matter which node computes it, or how often.
+//! The result depends only on the state of all steps, so it does not matter which node computes it, or how often. The
+//! ledger's leader and `narun workflow run-local` use the same function.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,9 @@
 //! Points OpenTofu or Terraform at a state in the cluster, and saves what the tool could not. Shell.
 //!
 //! Invariant: a step whose changes may be missing from the state ends with the lock of an apply. The ledger then marks
-//! the state as incomplete, so the mark needs no request from a step that is in trouble.
+//! the state as incomplete, so the mark needs no request from a step that is in trouble. The tool would release that
+//! lock even after a failed write, so it gets no unlock address. The step releases the lock once the tool has exited
+//! cleanly and any `errored.tfstate` is stored.
 
 use std::collections::BTreeMap;
 use std::fs;

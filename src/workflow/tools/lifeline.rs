@@ -2,7 +2,8 @@
 //!
 //! The tool has the state only in memory, and sends it at once when it is interrupted. During an apply, the death of
 //! the keeper therefore stops the step instead of killing it. The node recognizes such a step by its process name, and
-//! waits for it before it kills what the keeper has left. A step in a PID namespace still dies with its init.
+//! waits for it before it kills what the keeper has left. The engine learns of the loss only then, so the step's token
+//! and lock are still valid. A step in a PID namespace still dies with its init.
 
 use std::ffi::{CStr, CString};
 use std::fs::File;

@@ -1,6 +1,9 @@
 //! Runs OpenTofu or Terraform. Shell.
 //!
-//! With `state`, an override file selects the `http` backend, and variables point that backend at the [`Relay`].
+//! With `state`, an override file selects the `http` backend, and variables point that backend at the [`Relay`]. The
+//! address and the token are therefore not part of a saved plan.
+//!
+//! A plan is the tool's own plan file. The tool refuses to apply it if the state's serial has changed.
 
 use std::env;
 use std::fs;

@@ -162,7 +162,8 @@ impl Clocks {
         self.doubted_since = is_doubted.then(|| self.doubted_since.unwrap_or(now));
     }
 
-    /// Whether this host's clock, which shows `wall`, is near the median. True while that cannot be judged.
+    /// Whether this host's clock, which shows `wall`, is near the median. True while that cannot be judged. A clock
+    /// that seems ahead by at most `DELAY_MAX` counts as good for that long, because late renewals may be the cause.
     pub(super) fn is_own_good(&self, wall: Wall, now: Mono) -> bool {
         let is_recent = self.doubted_since.is_none_or(|since| now.since(since) < DELAY_MAX);
         self.own_skew(wall, now).is_none_or(|skew| may_be_delay(skew) && is_recent)

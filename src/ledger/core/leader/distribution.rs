@@ -1,7 +1,8 @@
 //! Assigns jobs to nodes. Pure.
 //!
 //! Each node reports how many jobs it accepts and which classes it can run. Jobs are assigned by priority, then in
-//! submission order, each to the node with the most free capacity.
+//! submission order, each to the node with the most free capacity. One entry assigns many jobs, and its index is their
+//! fence. A node learns of its jobs at once, through its pending `Await` request.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -1,6 +1,7 @@
 //! The lifecycle of jobs: submission, assignment, end and removal. Pure.
 //!
-//! Every change to a job goes through [`Machine::change_job`], which keeps `job_index` up to date.
+//! Every change to a job goes through [`Machine::change_job`], which keeps `job_index` up to date. Finished jobs are
+//! removed by their count and by the ledger's time, so every voter removes the same jobs.
 
 use std::sync::Arc;
 use std::time::Duration;

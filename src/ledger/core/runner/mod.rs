@@ -11,7 +11,7 @@
 //!
 //! `periods` selects the timetable for the next slots, and `strays` supervises attempts whose runs are closed.
 //! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
-//! `triggers` decides the slots of workflows until the ledger is upgraded; it is independent of the [`Runner`].
+//! `legacy_slots` decides the slots of workflows until the ledger is upgraded; it is independent of the [`Runner`].
 
 mod jobs;
 pub mod legacy_slots;

@@ -2,6 +2,7 @@
 //!
 //! A stray attempt is stopped if the ledger has refused to adopt it. A ledger with older rules adopts nothing, so the
 //! attempt then runs to its end or its timeout. In both cases it counts for `concurrencyPolicy` on this node.
+//! The node lists it in its facts, for `narun status`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! The commit of a workflow run, and what the commit's forge knows about the run. Pure.
+//!
+//! A run stores the state that the forge has accepted. One node that can decrypt the forge's token compares that state
+//! with the run's, sends the difference and records the outcome. A status can thus be sent twice, but a restart loses
+//! none.
 
 use std::time::Duration;
 

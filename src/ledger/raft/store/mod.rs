@@ -1,8 +1,8 @@
 //! The ledger's database: the log, the vote and the last snapshot. Shell.
 //!
 //! There is one redb database, `ledger.redb`, with one writer. All writes queued during a commit go into the next
-//! commit, so that five hundred claims per second share a few syncs. Raft is notified of a write after the sync, never
-//! before.
+//! commit, so that five hundred claims per second share a few syncs. Each claim still has its own entry, whose index is
+//! its fence. Raft is notified of a write after the sync, never before.
 //!
 //! Entries since the last snapshot are also kept in memory. Raft may read an entry before it is on disk, but openraft
 //! counts it only after the sync.

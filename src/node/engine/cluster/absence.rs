@@ -3,9 +3,10 @@
 //! Histories are compacted and tombstones purged when all members agree. A member that is down for over a week would
 //! block that forever, so it is excluded. It may then return with documents that all other members have deleted and
 //! purged. Where possible, the document's content decides, regardless of time: a document unchanged since the purge is
-//! dropped, and a document with an unseen revision is a new deploy (`crdt/catalog.rs`). For the rest, the returning
-//! node knows that it was absent: it adopts the cluster's state, and offers no document that a peer lacks entirely
-//! until it has synchronised with the members that may know of its deletion.
+//! dropped, and a document with an unseen revision is a new deploy (`crdt/catalog.rs`). Members that have joined since
+//! have no record of the purge. For such cases, the returning node knows that it was absent: it adopts the cluster's
+//! state, and offers no document that a peer lacks entirely until it has synchronised with the members that may know of
+//! its deletion.
 
 use std::time::Duration;
 

@@ -4,7 +4,8 @@
 //! member's blobs at full speed, its secrets and waiting plans are encrypted for other nodes, and the ledger's leader
 //! moves its vote. Once nothing depends on the member, the departure is entered in the ledger, which orders it among
 //! concurrent ones. The check is repeated without the members that depart earlier, and only then is the removal
-//! recorded. If something cannot be handed over, the request is refused and the node stays a member.
+//! recorded. If something cannot be handed over, the request is refused and the node stays a member. If the ledger is
+//! not upgraded or has no leader, only the announcements are known, and two concurrent departures may both be refused.
 //!
 //! [`Facts::departing`]: narun_crdt::roster::Facts::departing
 

@@ -4,6 +4,10 @@
 //! name. `topics` groups the problems of the view, `watch` decides when each starts and ends, and `runs` follows the
 //! ledger's events. `progress` queues the notices and merges the work of two senders, and `outbox` paces and repeats
 //! the messages. `targets` handles users' requests, and `view` reports.
+//!
+//! The sender's roster record `notifications` is durable before a message is sent. It is written only when a notice or
+//! a target's state changes, or when an open problem has been absent for a few seconds or returns after that, so an
+//! idle cluster gossips nothing.
 
 mod failovers;
 mod outbox;

@@ -1,4 +1,8 @@
 //! Forms, paces and repeats the messages of each target, and sends the heartbeats. Pure.
+//!
+//! A message's ID is a hash of the target and the notices. The sender's record stores which notices form the message
+//! under way, so a retry by any node has the same ID. Concurrent senders that group notices differently produce
+//! different IDs.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! A failed run of a schedule or workflow is a problem, which lasts until a run succeeds. Its event only brings the
 //! next search for problems forward. A workflow run that a user has started is no problem, so its failure is an event.
+//!
+//! The ledger's events are not part of its state. An approval, a failed job or a user's failed workflow run is
+//! therefore missed if the sender is down and the voters restart before another sender has read the event.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Users' requests: adding, deleting and testing targets. Pure.
+//!
+//! A target is the internal secret `key/notify/NAME`, encrypted for every member that runs services. The API encrypts
+//! the URL and the shell decrypts it for one attempt, so the engine never sees it.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,7 @@
 //! The attempts on this node that reach services through its proxy, whatever the catalog says by now. Pure.
+//!
+//! A launch plan lists its `connect`, so a restarted node keeps those addresses in its proxy although it has forgotten
+//! the revision.
 
 use std::collections::BTreeMap;
 

@@ -351,7 +351,8 @@ impl Engine {
         }
         self.cluster.runs.look_at_clock(self.cluster.now);
         self.offer_slots();
-        // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks.
+        // Renewals are most of the traffic of an idle node in a large cluster. The leader needs the voters' clocks, and
+        // the first candidates of a lease may get it at any moment.
         let is_needed = self.cluster.leases.is_next_in_line || self.cluster.runs.voters().contains(&self.cluster.me);
         self.cluster.runs.runner.set_spare(self.membership.peers().is_some() && !is_needed);
         self.cluster.runs.kill_overdue_attempts(self.cluster.now, out);

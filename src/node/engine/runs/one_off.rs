@@ -1,6 +1,7 @@
 //! Prepares the job of `narun run`: a command with the program and the settings of a service. Pure.
 //!
-//! The job is a copy of a revision of the service in the ledger, so no later deploy affects it.
+//! The job is a copy of a revision of the service in the ledger, so no later deploy affects it. It has the service's
+//! blobs, secret versions, app and team. Its command takes the place of the program, as for `preDeploy`.
 
 use narun_core::feature::Feature;
 use narun_core::ids::{NodeName, ServiceName};

@@ -1,7 +1,8 @@
 //! The additional inputs of workflow steps, and the files that they leave. Pure.
 //!
 //! A step that leaves an archive or a large plan has a working directory that outlives it. Its exit is reported to the
-//! ledger once the archive is stored as a blob.
+//! ledger once the archive is stored as a blob. The ledger announces these blobs to all nodes, which replicate them
+//! like binaries. A consuming step receives the blob as a shared file, and unpacks it as its own user.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

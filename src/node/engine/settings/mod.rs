@@ -1,8 +1,9 @@
 //! Settings that an admin changes while the nodes run, for the cluster or for one node. Pure.
 //!
 //! `table` lists the settings, and `programs` applies those that govern users and sandboxes. Each value has its own
-//! document, so that changes of different settings never conflict. A secret value is an internal secret that every
-//! member can decrypt.
+//! document, `value/cluster/NAME` or `value/NODE-KEY/NAME`, so that changes of different settings never conflict. It
+//! holds text, which each node parses by its own table. A secret value is the internal secret `key/setting/NAME`, which
+//! every member can decrypt.
 
 pub mod mirrors;
 pub mod otlp;

@@ -7,6 +7,9 @@
 //! No version is current before other nodes have its blob, so a node may be lost at any point. If the write of a step
 //! fails, its version is kept as *unsaved*, because the step's own files are removed with it. So is the version of a
 //! tool that has applied changes without the lock while another client had it.
+//!
+//! Staging makes other nodes fetch the blob, and protects it from garbage collection. The commit checks the lock again,
+//! and that no other write came first. The client gets its response after other nodes have the record.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

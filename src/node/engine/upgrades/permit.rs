@@ -1,7 +1,7 @@
 //! Enters this node's turn in the ledger before the node switches. Pure.
 //!
 //! A leader grants turns by gossip, so a leader that is cut off and its successor can each grant one. Only one of the
-//! two nodes gets its turn into the log.
+//! two nodes gets its turn into the log. Only a user's retry ends the turn of a node that is down or cut off.
 
 use std::time::Duration;
 

@@ -4,7 +4,8 @@
 //! A holder accepts that in `serve` and keeps it in `store`. `read` finds the newest copy of each log. `upkeep` passes
 //! on the copies of nodes that cannot send them any more, and removes those that are no longer needed.
 //!
-//! The holder's disk is the only record of what was copied: each exchange starts by asking where the copies end.
+//! The holder's disk is the only record of what was copied: each exchange starts by asking where the copies end. The
+//! holder appends a block without unpacking it, and only at the end that the sender names.
 
 mod older;
 pub mod rules;

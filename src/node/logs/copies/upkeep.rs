@@ -1,7 +1,8 @@
 //! Maintains the copies that this node holds. Shell.
 //!
 //! A node that is down or gone cannot send its logs to a new holder, so the holders pass their copies on. The copies
-//! then survive the replacement of every node in turn.
+//! then survive the replacement of every node in turn. The time at which the source was first known to be gone travels
+//! with the copies, so all of them expire together.
 
 use std::fs::File;
 use std::io;

@@ -1,6 +1,9 @@
 //! Expands the `matrix` of a step into its combinations. Pure.
 //!
 //! `exclude` and `include` have the meaning that they have in GitHub Actions, and are applied in that order.
+//!
+//! Parsing expands every combination: a workflow of 30 KB with 900 combinations briefly takes about 100 MiB, and each
+//! of its open runs about 5 MiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 

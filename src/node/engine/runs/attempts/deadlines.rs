@@ -12,7 +12,7 @@ use crate::out::Out;
 use crate::runs::Runs;
 
 /// How long the keeper may take to read a launch, and to complete one that copies nothing. It needs milliseconds, and a
-/// few seconds for the last of a thousand self.
+/// few seconds for the last of a thousand launches.
 pub(super) const LAUNCHED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a launch may take that copies or unpacks files: enough for tens of gigabytes.

@@ -80,7 +80,7 @@ impl Observer {
             }
             self.waiting.drain(..self.waiting.len().saturating_sub(WAITING_MAX));
         }
-        // A leader that restarts quickly resumes its term without an election.
+        // A leader that restarts quickly may be elected again, so its key alone does not show the change.
         let process = leader.map(|leader| (leader, cluster.reports.facts(&leader).map(|facts| facts.started_at)));
         if std::mem::replace(&mut self.leader, process) != process {
             // Only the leader judges the health of members, because this node may have been cut off.
