@@ -2,6 +2,11 @@
 //!
 //! Of a query, only the header, the question and the OPT record are interpreted. The question is copied into the
 //! response as it is, so every type and every spelling of a name is preserved.
+//!
+//! The server uses no DNS library, because it writes only five record types and this file is fuzzed. `hickory-proto`
+//! 0.26 adds 37,000 lines that nothing else builds, and `hickory-server` comes on top of them. Its encoder stops
+//! compressing after 120 names, and sets the TC flag when only additional records are left out. `simple-dns` 0.12
+//! rejects queries for types that it does not know, reads the EDNS version from the wrong byte, and has no DO flag.
 
 use std::net::IpAddr;
 
