@@ -1,4 +1,8 @@
 //! The paths in a data directory. Pure: nothing is looked up.
+//!
+//! Only the owner can access the directory. If the owner is root, other users may traverse it to reach `bin/`,
+//! `instances/` and `steps/`. A marker file `.NAME.narun` is written next to the directory and next to the mount point
+//! of its file system (`src/daemon/marker_file.rs`).
 
 use std::path::{Path, PathBuf};
 
@@ -27,12 +31,12 @@ impl Layout {
         self.root.join("lock")
     }
 
-    /// The node's secret key.
+    /// The node's secret signing key.
     pub fn identity(&self) -> PathBuf {
         self.root.join("identity.key")
     }
 
-    /// The key with which the node decrypts secrets.
+    /// The age identity with which the node decrypts secrets.
     pub fn secrets_key(&self) -> PathBuf {
         self.root.join("secrets.key")
     }
@@ -88,12 +92,13 @@ impl Layout {
         self.steps().join("api.sock")
     }
 
-    /// The keeper's socket.
+    /// The first keeper's socket. Its lock file `keeper.pid` is next to it. A keeper that starts beside a keeper of
+    /// another version has these files and its log in `keepers/<number>/`.
     pub fn keeper_socket(&self) -> PathBuf {
         self.root.join("keeper.sock")
     }
 
-    /// The keeper's own log.
+    /// The first keeper's own log.
     pub fn keeper_log(&self) -> PathBuf {
         self.root.join("keeper.log")
     }
@@ -103,7 +108,7 @@ impl Layout {
         self.root.join("blobs")
     }
 
-    /// Verified executables.
+    /// Verified executables and unpacked releases, named by hash. `.files/` has the files that releases share.
     pub fn executables(&self) -> PathBuf {
         self.root.join("bin")
     }
@@ -118,7 +123,7 @@ impl Layout {
         self.root.join("binaries")
     }
 
-    /// The binaries of narun that upgrades have brought.
+    /// The binaries of narun that upgrades have brought, and which of them runs.
     pub fn versions(&self) -> PathBuf {
         self.root.join("versions")
     }
@@ -134,7 +139,8 @@ impl Layout {
     }
 
     /// The working directory of an instance. `origin` is the revision that recreated its service after a deletion, or
-    /// 0, so that the deleted service's files are not found there.
+    /// 0, so that the deleted service's files are not found there. Next to it, `.given-<instance>` holds the files for
+    /// absolute paths, the files of slot 1 and the lists of placed files.
     pub fn work_dir(&self, instance: &InstanceId, origin: u32) -> PathBuf {
         self.instances().join(folder_of(instance, origin))
     }
@@ -159,7 +165,8 @@ impl Layout {
         self.root.join("volumes")
     }
 
-    /// The writable layers of runs that an earlier version has started.
+    /// The writable layers of runs that an earlier version has started, as `INSTANCE/upper`. Each stays until the
+    /// reserved volumes of its instance are filled.
     pub fn former_layers(&self) -> PathBuf {
         self.root.join("former-layers")
     }
@@ -179,7 +186,8 @@ impl Layout {
         self.root.join("external-volumes").join(name)
     }
 
-    /// The volumes that restores and moves are unpacking, one directory per instance.
+    /// The volumes that restores and moves are unpacking, one directory per instance. A node removes them when it
+    /// starts.
     pub fn staged_volumes(&self) -> PathBuf {
         self.volumes().join(".staged")
     }
@@ -189,17 +197,26 @@ impl Layout {
         self.staged_volumes().join(id.instance.to_string()).join(id.name.as_str())
     }
 
-    /// The folder of a volume.
+    /// The folder of a volume. `src/folders/` defines the records that belong to it:
+    ///
+    /// - `.VOLUME.unwritten`, next to it, has a hash of the names, sizes and times with which the volume was filled.
+    ///   While that hash matches, the volume gets no mark.
+    /// - `.VOLUME.former`, next to it, names the former layer and the path from which a reserved volume will be filled.
+    /// - `.narun-upload`, inside a volume that an upload has filled, has the hash and mode of each file that was
+    ///   written to `content`.
     pub fn volume(&self, id: &VolumeId) -> PathBuf {
         self.volumes().join(folder_of(&id.instance, id.origin)).join(id.name.as_str())
     }
 
-    /// The file that identifies the data of a volume.
+    /// The file that identifies the data of a volume. It has the time in milliseconds at which the node first found
+    /// data there, `mounted` or `plain`, and the birth time of the directory in nanoseconds.
     pub fn volume_mark(&self, id: &VolumeId) -> PathBuf {
         volume_mark(&self.volume(id))
     }
 
-    /// The events and the audit log.
+    /// The events, as log segments with JSON lines in `events/`, and the audit log, as JSON lines by node and number in
+    /// `audit-log/`. The latter replaces `audit/` of 0.12.1, and has the file `lacks-details` from that conversion
+    /// until other members have sent their entries.
     pub fn journal(&self) -> PathBuf {
         self.root.join("journal")
     }
@@ -224,17 +241,18 @@ impl Layout {
         self.root.join("logs-marked")
     }
 
-    /// The copies of other nodes' logs, one directory per node.
+    /// The copies of other nodes' logs, as segments of compressed blocks in `<key>/<instance>/`.
     pub fn log_copies(&self) -> PathBuf {
         self.root.join("log-copies")
     }
 
-    /// What waits to be exported by OTLP, and how far the export has come.
+    /// What waits to be exported by OTLP, and how far the export has come, in one directory per signal.
     pub fn telemetry(&self) -> PathBuf {
         self.root.join("telemetry")
     }
 
-    /// The log segments of an instance.
+    /// The log segments of an instance, each named `<first line, 20 digits>.seg`. `deferred/<number>/` holds the
+    /// segments that wait for another keeper to release the log.
     pub fn log_dir(&self, instance: &InstanceId) -> PathBuf {
         self.logs().join(instance.to_string())
     }

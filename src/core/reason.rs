@@ -3,7 +3,8 @@
 //! Reasons travel as text, between nodes and from the API to its clients. A producer builds a [`Reason`] and sends its
 //! `Display` form; a consumer calls [`Reason::parse`] and never inspects the text itself.
 //!
-//! The wording is a wire format. Released versions match fragments of it, and the tests pin those fragments.
+//! The wording is a wire format. Released versions match fragments of it, and the tests pin those fragments. Unknown
+//! text is shown unchanged. The web UI also parses the subject of an instance's problem, such as `web-0 on n1`.
 
 use std::fmt::{self, Display};
 

@@ -2,6 +2,10 @@
 //!
 //! One redb file with one writer thread. Batches that arrive during a commit share the next one (group commit), so one
 //! sync covers many writes. A batch is confirmed when redb has synced it to the disk.
+//!
+//! All tables map bytes to bytes. Each row of `meta` is defined by the module that writes it. Among them are the boot
+//! counter, the founding record, the start options, the certificates that an ingress node serves with their encrypted
+//! keys, and the row `ledger`, by which the loss of `ledger.redb` is detected.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

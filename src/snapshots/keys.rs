@@ -1,7 +1,7 @@
 //! Keys, and encryption with AES-256-GCM. Shell, because it uses randomness.
 //!
 //! A [`Key`] never encrypts anything itself. Each writer derives its own [`Cipher`] from the key and a random salt, so
-//! nonces can be counters.
+//! nonces can be counters. A chunk's nonce is its serial, so a chunk cannot be moved unnoticed.
 
 use std::fmt;
 

@@ -1,5 +1,8 @@
 //! Settings that a deploy inherits when it does not specify them: those set by `service scale`, or by an earlier
 //! deploy's options such as `--node`. Pure.
+//!
+//! The engine applies these rules for all clients, and a dry run returns the result. The CLI applies them itself only
+//! if its node is older than 0.13.0.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //!
 //! Each side writes its lock, and then lists the locks. So of two that overlap, at least one sees the other. Pruning
 //! then gives up. It looks a second time after it has selected the unused objects, so an upload that starts later needs
-//! to wait only if it would reuse one of them. This needs no conditional writes, which some servers ignore.
+//! to wait only if it would reuse one of them. This needs no conditional writes, which some servers ignore. It does
+//! need consistent listings. The lock of a dead node delays only an upload that would reuse an unused object.
 //!
 //! A holder rewrites its lock regularly. Ages are measured by the server's clock, so nodes need not agree on the time.
 

@@ -13,6 +13,13 @@
 //!
 //! A server or a gateway may report that something is absent although it exists. Nothing is deleted because of one such
 //! response: labels and locks are looked for twice, and pruning compares the labels with the catalog.
+//!
+//! An object with a `.damaged` marker counts as absent. The next snapshot uploads it again if a node has it, and
+//! otherwise starts without a parent.
+//!
+//! An interrupted upload leaves only unused packs. A node that dies between writing a label and recording it in the
+//! catalog leaves a snapshot that retention does not know; `backup-target snapshots` lists it, and `backup-target
+//! forget` deletes it.
 
 mod client;
 mod lock;

@@ -2,6 +2,8 @@
 //!
 //! `scan` walks the directory and skips files with unchanged stamps. `compare` finds the changed parts of the other
 //! files, `chunker` cuts those parts into chunks, and `packer` compresses, encrypts and stores the new chunks.
+//!
+//! A writer holds two packs in memory, about 3 MiB for each GiB of the volume, and about 200 bytes for each file.
 
 mod chunker;
 mod compare;
@@ -90,7 +92,8 @@ impl Writer {
     }
 
     /// Like [`pass`](Self::pass), for a directory that no program writes to until this returns. To keep that time
-    /// short, it only reads and hashes, and copies the changed parts to a temporary file in `spool_dir`.
+    /// short, it only reads and hashes, and copies the changed parts to a temporary file in `spool_dir`. It never waits
+    /// for the store.
     pub fn last_pass(&mut self, folder: &Folder, spool_dir: &Path) -> Result<(), Error> {
         self.spool = Some(Spool::create(spool_dir).map_err(failed("create a temporary file in", spool_dir))?);
         self.scan(folder)

@@ -48,7 +48,8 @@ pub(super) struct Scan<'a> {
     /// Present in the last pass.
     spool: Option<&'a mut Spool>,
     progress: &'a Progress,
-    /// Whether writing back a file's pages makes the next write through a mapping change the stamp.
+    /// Whether writing back a file's pages makes the next write through a mapping change the stamp. It does not on
+    /// tmpfs and overlayfs, so files there never settle.
     can_settle: bool,
     omitted: Omitted,
 }

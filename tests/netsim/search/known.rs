@@ -1,4 +1,5 @@
-//! The faults of narun that the search finds and that are not fixed yet. A world that meets one ends there.
+//! The faults of narun that the search finds and that are not fixed yet. A world that meets one ends there without
+//! failing. A test fails once a listed fault no longer occurs.
 
 use super::script::Script;
 use crate::invariants::Check;

@@ -1,7 +1,8 @@
 //! Keeps the parts and routes that a revision removes until that revision is healthy. Pure.
 //!
 //! A *retiring* part has left the app's file, but still runs. Its claims on routes are the earlier ones, so it keeps
-//! its requests. Once the revision is healthy its claims yield, and it is deleted when the proxies have followed.
+//! its requests. Once the revision is healthy its claims yield, and it is deleted when the proxies have followed. A
+//! proxy could otherwise send a request to a node that has forgotten the service.
 
 use narun_core::feature::Feature;
 use narun_core::ids::ServiceName;

@@ -1,4 +1,8 @@
 //! Returns all parts of an app to an earlier revision. Pure.
+//!
+//! A rollback to a completed revision does not run that revision's migration again, which may fail on a later schema. A
+//! dependency with `restart: never` keeps a later revision that has succeeded, and otherwise returns stopped. It holds
+//! no other part.
 
 use std::collections::{BTreeMap, BTreeSet};
 

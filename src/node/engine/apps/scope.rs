@@ -1,6 +1,8 @@
 //! A token's scope covers the parts of the apps in it. Pure.
 //!
-//! Ownership decides, not the name: the scope `shop` does not cover a service `shop-admin` that is no part of `shop`.
+//! Ownership decides, not the name: the scope `shop` does not cover a service `shop-admin` that is no part of `shop`. A
+//! scope holds names for all kinds of objects, so a token can give a new part only a name that no object outside its
+//! scope has or refers to.
 
 use narun_core::ids::ServiceName;
 use narun_crdt::access::{Grant, Named};

@@ -1,4 +1,8 @@
 //! The values of secrets that a revision of an app brings. Pure.
+//!
+//! A staged value is the internal secret `staged/NAME/VERSION-ID`. It has a document of its own, because a series of
+//! failed deploys would push the current value out of the secret's history. Its plaintext already has the secret's name
+//! and the new version, so making it current needs no key. `--with-secrets` stages a value from that history again.
 
 use std::collections::BTreeSet;
 

@@ -95,7 +95,8 @@ impl ClusterState {
         };
         let mut revision = AppRevision::clone(&last.revision);
         revision.parts = last.revision.parts.iter().map(running).collect();
-        // A rollback runs no migration, so the parts that were added with one that has not run must not start.
+        // A rollback runs no migration, so the parts that were added with one that has not run must not start. Those
+        // with volumes stay, and the parts that the revision has removed return.
         if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
             let has_data = |part: &Part| self.revision_for(part).is_some_and(|rev| rev.spec.has_volumes());
             revision.parts.retain(|part| ran(part).is_some() || in_healthy(part).is_some() || has_data(part));

@@ -2,6 +2,9 @@
 //!
 //! The node checks the bucket, has a snapshot taken of every volume, stores the export and the configuration, and
 //! deletes expired backups. If some volumes fail, it stores the rest and reports the first error.
+//!
+//! The backup's label lists the snapshots of the volumes. The target's document keeps the backup and those snapshots
+//! until retention or a user deletes it, even if a listing of the bucket omits it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! What a backup of the cluster does with each kind of document. Pure.
+//!
+//! A secret with `--nodes` is also encrypted to each target's recovery key by a node that can read it, so the node that
+//! makes a backup only copies the ciphertext. A secret that this node may read is in the export instead, where a
+//! restore needs no passphrase.
 
 use narun_core::ids::{NodeKey, SecretName, TargetName};
 use narun_crdt::catalog::DocKey;

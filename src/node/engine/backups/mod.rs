@@ -4,6 +4,8 @@
 //! writes a run to the target's document. The node that the run names makes an `attempt`, for which a shell does each
 //! `task`. `contents` decides what a backup has of each kind of document, `outcomes` adds what has already run,
 //! and `restore` plans the way back.
+//!
+//! A target is one internal secret with the S3 keys and the bucket's key. The cluster does not store the passphrase.
 
 mod attempt;
 mod contents;

@@ -1,4 +1,7 @@
 //! Plans how the configuration of a backup is restored. Pure.
+//!
+//! The configuration becomes the requests that an admin would send, in three stages: before the import, before the
+//! start of the services, and after it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! When and where the cluster is backed up, and the problems of those backups. Pure.
 //!
 //! Of the members that are up, the one with the lowest key starts the scheduled runs. No lease is involved, so backups
-//! continue while the ledger is unavailable. During a partition both sides may make a backup, which does no harm.
+//! continue while the ledger is unavailable. During a partition both sides may make a backup, which does no harm. The
+//! target's document records each run, so a restart does not repeat a slot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Whether a node can run a service and hold its leases, by comparing the service's binaries and constraints with what
 //! the node reports. Pure.
+//!
+//! If a node stops meeting the constraints, the instances that narun has placed there move. An instance that is bound
+//! to the node by name stops and reports the reason.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -2,7 +2,8 @@
 //!
 //! The node of the process reads the lines from its log, and reports one [`Failure`] for each service in the roster.
 //! The author of the next revision copies that report into the revision, where it outlives the node and its logs. The
-//! node then withdraws its report.
+//! node then withdraws its report. If the node is removed before a later revision is written, the lines are lost with
+//! its records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

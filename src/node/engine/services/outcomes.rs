@@ -2,7 +2,8 @@
 //!
 //! Nodes report only the current run of each instance and the one before it. Whichever node writes a revision therefore
 //! stores in it what the reports show ([`Observed`](narun_crdt::revision::Observed)). A revision's health follows from
-//! these records together with the current reports.
+//! these records together with the current reports. The records need no write of their own, and older versions ignore
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,8 @@
 //! take it. An instance that has finished and must not run again stays assigned to its node whatever happens to that
 //! node, because elsewhere it would run again.
 //!
-//! A minority of the members is probably the side that is cut off, so it takes over only the instances that fit.
+//! A minority of the members is probably the side that is cut off, so it takes over only the instances that fit. The
+//! others probably still run on the other side. New instances and drains are not limited.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -247,7 +247,8 @@ impl ClusterState {
         (incumbents, homes)
     }
 
-    /// Whether no member is known to place instances by the rules of 0.12.1.
+    /// Whether no member is known to place instances by the rules of 0.12.1. The switch between the rules needs no
+    /// agreement, because both leave reported instances where they are.
     pub(crate) fn follows_plans(&self) -> bool {
         let mut older = self.reports.of_version(|version| Feature::PlannedPlacement.is_missing_from(version));
         !older.any(|node| self.nodes.is_member(node))

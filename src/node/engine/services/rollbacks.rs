@@ -2,7 +2,8 @@
 //!
 //! An update has failed when an instance does not become ready in time at the new revision. The node that runs the
 //! instance then writes a copy of the newest revision that has been healthy. Several nodes may do so at once; they
-//! write the same content, and one of their revisions wins.
+//! write the same content, and one of their revisions wins. A rollback is never rolled back, so two bad revisions
+//! cannot alternate.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! Compares the backup targets with the catalog, and reads their data back a share at a time. Pure.
 //!
 //! The node that starts the backups of the cluster also checks. It publishes its findings in its record, and so does a
-//! node on which a user has run a check.
+//! node on which a user has run a check. The findings are not in the catalog, because nodes of 0.13.0 rewrite documents
+//! without the fields that they do not know, but never rewrite another node's record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

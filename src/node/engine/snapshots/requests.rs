@@ -1,6 +1,7 @@
 //! Users' requests about snapshots. Pure.
 //!
-//! Any node accepts a request for a snapshot, and writes it to a document that the volume's node watches.
+//! Any node accepts a request for a snapshot, and writes it to a document that the volume's node watches. The request
+//! therefore survives a restart of either node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! Deleting a snapshot deletes its document. Holders then remove the blobs that no other snapshot lists, and buckets
 //! are pruned under locks of their own, so no deletion can harm another snapshot.
+//!
+//! If a node restarts between writing the document of a snapshot and completing it, the snapshot is completed if a
+//! holder or a bucket has it, and is deleted otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

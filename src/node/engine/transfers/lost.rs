@@ -2,6 +2,8 @@
 //!
 //! The instance then starts with empty volumes under the same IDs, and their snapshots are newer than those of the lost
 //! data. Until a restore settles which data counts, retention spares the snapshots of the lost data.
+//!
+//! Those snapshots are recognized by the removed node, which they or the last transfer name. A later move lists them.
 
 use std::time::Duration;
 

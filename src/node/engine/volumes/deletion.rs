@@ -1,6 +1,8 @@
 //! Requests to delete and restore volumes. Pure.
 //!
-//! Both are recorded in the settings of the volume's node, which carries them out as soon as it learns of them.
+//! Both are recorded in the settings of the volume's node, which carries them out as soon as it learns of them. The
+//! record identifies a volume by the time at which it was first found, so it does not apply to a later volume of the
+//! same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! Notices that the data of a volume has vanished, as it does if its disk is not mounted. Pure.
 //!
 //! A node keeps reporting a volume that it has not removed itself, so the instance stays bound to it and is held. A
-//! *mark* beside the volume tells its data from an empty directory or another copy in the same place.
+//! *mark* beside the volume tells its data from an empty directory or another copy in the same place. Between two scans
+//! the data is protected too, because a launch does not create a volume that the node has reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,10 @@
 //! A rename connects two names in both directions, and the data belongs to the one that a current revision declares.
 //! So a rollback, or a concurrent revision that wins, takes the data back without a rule of its own. The volume's node
 //! renames the directory once no program uses it, and the instance waits for that. Snapshots keep their names.
+//!
+//! The revision that adds a volume with `renamedFrom` records the two names, and later revisions repeat the record. The
+//! directory is renamed only once those revisions are durable. The volume keeps its `since`, so what transfers have
+//! recorded about that copy still applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

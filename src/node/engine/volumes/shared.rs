@@ -2,6 +2,8 @@
 //!
 //! They belong to a part without a program, the *owner*, whose `nodes` names their node. The parts that mount them, the
 //! *sharers*, run on that node, and are held whenever an instance of the owner would be.
+//!
+//! The owner's `nodes` names the node from the first revision on, so sharers find it in the catalog and need no report.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A document lists only the buckets that have the snapshot. If some target lacks it, the others keep it, but the
-//! attempt has failed.
+//! attempt has failed. A late bucket does not delay a snapshot that another target has; a new revision of the document
+//! adds it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -70,6 +71,7 @@ impl SnapshotRun {
         if contents.iter().any(|content| content.blobs.len() > BLOBS_MAX) {
             return fail(cluster, self, "the volume is too large for snapshots on nodes; use a backup target", out);
         }
+        // A move replaces the volume, so it must not omit a file, such as one whose path is too long.
         let partial = contents.iter().map(|content| &content.omitted).find(|omitted| omitted.lacks_files);
         if let Some(omitted) = partial.filter(|_| matches!(self.report.cause, Cause::Move(_))) {
             return fail(cluster, self, &format!("the move would omit {}", omitted.named.join(", ")), out);
