@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from .known import KnownDifference
 from .observer import REFUSED, Value
 
-GUIDE = "docs/guides/compose.md"
+GUIDE = "docs/reference/compose.md"
 SECTION = "Differences from Docker"
 MISSING = Value("(missing)", is_observed=False)
 

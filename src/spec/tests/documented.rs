@@ -4,8 +4,8 @@ use crate::fields::{FIELDS, Field, NOT_YET, Shape};
 
 const PAGES: [&str; 3] = [
     include_str!("../../../docs/reference/specification.md"),
-    include_str!("../../../docs/guides/schedules.md"),
-    include_str!("../../../docs/guides/jobs.md"),
+    include_str!("../../../docs/reference/schedules.md"),
+    include_str!("../../../docs/reference/jobs.md"),
 ];
 
 /// Collects the names of fields, and of the nested fields that this version implements.
@@ -35,6 +35,6 @@ fn every_field_is_in_the_manual() {
     let missing: Vec<_> = fields.into_iter().filter(|name| !words.contains(name)).collect();
     assert!(
         missing.is_empty(),
-        "not in docs/reference/specification.md, docs/guides/schedules.md or docs/guides/jobs.md: {missing:?}"
+        "not in docs/reference/specification.md, docs/reference/schedules.md or docs/reference/jobs.md: {missing:?}"
     );
 }

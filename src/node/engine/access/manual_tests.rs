@@ -11,7 +11,7 @@ use crate::requests::Answer;
 use crate::solo_cluster::name;
 
 const SECURITY: &str = include_str!("../../../../docs/concepts/security.md");
-const TOKENS: &str = include_str!("../../../../docs/guides/tokens.md");
+const ACTIONS: &str = include_str!("../../../../docs/reference/actions.md");
 
 /// A cluster with an ordinary service `app` and privileged ones, each with a secret and a file of its name.
 fn world() -> World {
@@ -152,8 +152,8 @@ fn each_role_reaches_exactly_what_the_security_page_says() {
 }
 
 #[test]
-fn the_guide_lists_every_action() {
+fn the_reference_lists_every_action() {
     let row =
         |it: &Action| vec![format!("`{}`", it.word()), format!("`{}`", it.right().word()), it.purpose().to_owned()];
-    assert_eq!(table(TOKENS, "| Action | Role |"), Action::ALL.iter().map(row).collect::<Vec<_>>());
+    assert_eq!(table(ACTIONS, "| Action | Role |"), Action::ALL.iter().map(row).collect::<Vec<_>>());
 }
