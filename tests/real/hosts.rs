@@ -5,7 +5,9 @@
 //! fault affects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, Utc};
@@ -329,7 +331,7 @@ fn two_that_cannot_reach_one_another_hear_of_everything_through_others() {
 }
 
 #[test]
-fn logs_and_exec_work_between_two_hosts_that_accept_no_connections() {
+fn logs_exec_and_forward_work_between_two_hosts_that_accept_no_connections() {
     let Some(mut hosts) = Hosts::start(3) else { return };
     let program = hosts.cluster.script("talks", "echo hello\nexec sleep 600");
     (1..3).for_each(|host| hosts.network.drop_inbound(host));
@@ -340,6 +342,21 @@ fn logs_and_exec_work_between_two_hosts_that_accept_no_connections() {
     assert_eq!(hosts.cluster[1].ok(&["exec", "talks-0", "--", "echo", "inside"]), "inside\n");
     let logs = hosts.cluster[1].run(&["logs", "talks", "--stream", "stdout"]);
     assert!(logs.stdout.ends_with("hello\n") && !logs.stderr.contains("`n3`"), "{logs:?}");
+
+    // The test listens in place of the program.
+    let (near, far) = (hosts.network.namespace(1), hosts.network.namespace(2));
+    let spec =
+        hosts.cluster.file("db.yaml", "{name: db, tag: v1, ports: [{name: a, port: 5432}], nodes: [{name: n3}]}");
+    hosts.cluster[1].ok(&["deploy", "--config", &spec, &program, "--wait"]);
+    let server = far.inside(|| TcpListener::bind("127.0.0.1:5432").unwrap());
+    server.set_nonblocking(true).unwrap();
+    let mut command = hosts.cluster[1].command(&["forward", "db"]);
+    near.enter(&mut command);
+    let (_forward, address) = crate::forward::listening(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut client = near.inside(|| TcpStream::connect(&address).unwrap());
+    client.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    eventually("the forwarded connection", || server.accept().ok()).0.write_all(b"hello").unwrap();
+    assert_eq!(std::io::read_to_string(&mut client).unwrap(), "hello");
 }
 
 #[test]

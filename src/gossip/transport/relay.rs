@@ -41,9 +41,9 @@ const DELIVER: u8 = 2;
 const ACCEPTED: u8 = 1;
 const UNSUPPORTED: u8 = 0;
 
-/// The protocols that may be relayed. Gossip and the ledger have their own ways around a missing connection. The
-/// connections of `narun forward` are not relayed, and the traffic of routes uses the tunnel port.
-const RELAYED: [Protocol; 8] = [
+/// The protocols that may be relayed. Gossip and the ledger have their own ways around a missing connection, and
+/// the traffic of routes uses the tunnel port.
+const RELAYED: [Protocol; 9] = [
     Protocol::Blobs,
     Protocol::Pieces,
     Protocol::Stores,
@@ -52,6 +52,7 @@ const RELAYED: [Protocol; 8] = [
     Protocol::Usage,
     Protocol::Volumes,
     Protocol::Sessions,
+    Protocol::Forward,
 ];
 
 impl Transport {
