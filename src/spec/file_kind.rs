@@ -12,8 +12,8 @@ use crate::tree::{self, Fields, Node};
 const SECTIONS: [&str; 6] = ["[Unit]", "[Service]", "[Timer]", "[Socket]", "[Path]", "[Install]"];
 
 /// The keys of a Compose service that a service of an app does not have.
-const COMPOSE_KEYS: [&str; 8] =
-    ["x-narun", "environment", "env_file", "depends_on", "container_name", "networks", "extends", "healthcheck"];
+const COMPOSE_KEYS: [&str; 7] =
+    ["x-narun", "environment", "env_file", "depends_on", "container_name", "extends", "healthcheck"];
 
 /// The usual process types of a Procfile.
 const PROCESS_TYPES: [&str; 4] = ["web", "worker", "release", "clock"];
@@ -177,6 +177,12 @@ mod tests {
             assert_eq!(ServiceSpec::parse(text).unwrap_err().to_string(), kind.advice());
             assert_eq!(Workflow::parse(text).unwrap_err().to_string(), kind.advice());
         }
+    }
+
+    #[test]
+    fn no_field_of_a_part_marks_a_compose_file() {
+        assert!(!crate::fields::FIELDS.iter().any(|field| COMPOSE_KEYS.contains(&field.name)));
+        assert_eq!(FileKind::of("{name: a, services: {web: {image: a, networks: [b]}}}"), Some(FileKind::App));
     }
 
     #[test]
