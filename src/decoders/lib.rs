@@ -1,8 +1,11 @@
 //! All decoders of untrusted bytes, by name, for the fuzz targets in `fuzz/` and the replay of their corpus. Pure,
-//! except for the blob request, which is read from a stream.
+//! except for the blob request, which is read from a stream, and `layer`.
 //!
 //! Only decoders listed here are fuzzed. None may panic on any input. Each fuzz target is a single call of
 //! [`understands`].
+
+mod compose;
+mod layer;
 
 use narun_blobs::inventory::Cleanup;
 use narun_blobs::manifest::Manifest;
@@ -31,7 +34,7 @@ use narun_node::usage::wire as usage_wire;
 type Decoder = fn(&[u8]) -> bool;
 
 /// Each decoder has a corpus directory and a fuzz target of the same name.
-pub const ALL: [(&str, Decoder); 20] = [
+pub const ALL: [(&str, Decoder); 25] = [
     ("message", message),
     ("swim", swim),
     ("news", news),
@@ -52,6 +55,11 @@ pub const ALL: [(&str, Decoder); 20] = [
     ("snapshot", snapshot),
     ("raft", raft::understands),
     ("dns", narun_node::dns::understands),
+    ("tunnel", narun_proxy::understands_tunnel),
+    ("packs", narun_snapshots::understands),
+    ("layer", layer::understands),
+    ("compose", compose::understands),
+    ("compat", compat),
 ];
 
 /// The keeper's messages, which come from another process of the same user.
@@ -187,6 +195,14 @@ fn snapshot(bytes: &[u8]) -> bool {
         machine.apply(index, &Stamped { at, command, wall: Wall::default() });
     }
     machine.update_for(&node, 0).is_whole
+}
+
+/// The requests of airunner's and k1s's clients, and the configuration of k1s.
+fn compat(bytes: &[u8]) -> bool {
+    use narun_compat::{airunner, k1s};
+    airunner::understands(bytes)
+        | k1s::understands(bytes)
+        | str::from_utf8(bytes).is_ok_and(|text| k1s::port_in(text).is_ok_and(|port| port.is_some()))
 }
 
 /// All frames of a segment, in order.

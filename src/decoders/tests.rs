@@ -3,13 +3,14 @@
 //! `NARUN_WRITE_CORPUS=1 cargo test -p narun-decoders` regenerates it. Add inputs found by fuzzing by hand, with a
 //! descriptive file name.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proptest::prelude::*;
 
-use narun_core::ids::{ClusterId, InstanceId, NodeName, RunId, ServiceName};
+use narun_core::ids::{BlobHash, ClusterId, InstanceId, NodeName, RunId, ServiceName};
 use narun_core::terminal::Size;
 use narun_core::time::Wall;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, REMOVAL_DOMAIN, Removal, Role};
@@ -174,7 +175,64 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     samples.extend(join::samples(&welcome).into_iter().map(|(word, bytes)| ("join", word, bytes)));
     samples.extend(transport::greeting_samples().into_iter().map(|(word, bytes)| ("greeting", word, bytes)));
     samples.extend(narun_exec::keeper::samples().into_iter().map(|(word, bytes)| ("keeper", word, bytes)));
+    samples.extend(file_samples());
+    samples.extend(compat_samples().map(|(word, bytes)| ("compat", word, bytes.to_vec())));
     samples
+}
+
+/// Messages of tunnels, parts of snapshots, a layer and a Compose project.
+fn file_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+    use minicbor::bytes::ByteVec;
+    let instance = InstanceId { service: ServiceName::new("web").unwrap(), index: 0 };
+    let serving = BTreeMap::from([(RunId([1; 16]), [instance])]);
+    let (extents, time) = ([(0, (0, 2, 100))], (1, 2));
+    let entry = (ByteVec::from(b"a".to_vec()), (1, (extents,)), 0o644, (0, 0), time, [0; 0], (7, time), true, false);
+    let pack = ((BlobHash::of(b"pack"), 1_000), ByteVec::from(vec![0; 16]), 0, 2, 2);
+    let root = [vec![0xa2, 0], bytes(&[pack]), vec![1], bytes(&extents)].concat();
+    let mut layer = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
+    layer.append_pax_extensions([("SCHILY.xattr.user.a", &b"b"[..]), ("uid", b"70000")]).unwrap();
+    header.set_size(0);
+    layer.append_data(&mut header, "long/".repeat(30) + ".wh.a", &[][..]).unwrap();
+    header.set_entry_type(tar::EntryType::Symlink);
+    layer.append_link(&mut header, "link", "../target").unwrap();
+    let compose = "x-base: &base {restart: always, environment: [A=b]}
+services:
+  web:
+    <<: *base
+    image: a:${TAG:-1}
+    command: sh -c 'echo \"$$A\"'
+    ports: ['127.0.0.1:80-81:80-81/tcp']
+    volumes: [data:/data, './folder:/etc/a:ro', {type: tmpfs, target: /run, tmpfs: {size: 1m}}]
+    healthcheck: {test: [CMD, a], interval: 1m30s}
+    depends_on: {job: {condition: service_completed_successfully}}
+    deploy: {resources: {limits: {cpus: '0.5', memory: 1g}}}
+    secrets: [key]
+  job: {image: b, env_file: job.env, user: '1:2', networks: [back]}
+  more: {extends: {service: job}}
+volumes: {data: {}}
+networks: {back: {internal: true}}
+secrets: {key: {file: key}}
+\0TAG='2'
+export B=\"${TAG}\\n\" # c
+";
+    vec![
+        ("tunnel", "link", bytes(&(0, [0; 0]))),
+        ("tunnel", "beat", bytes(&BTreeMap::from([(0, serving)]))),
+        ("packs", "listing", bytes(&entry)),
+        ("packs", "root", root),
+        ("layer", "entries", layer.into_inner().unwrap()),
+        ("compose", "project", compose.into()),
+    ]
+}
+
+fn compat_samples() -> [(&'static str, &'static [u8]); 4] {
+    [
+        ("airunner-json", br#"{"queue": "q", "jobParams": {"command": "a", "args": ["b"], "timeoutSeconds": "5"}}"#),
+        ("airunner-grpc", b"\0\0\0\0\x03\x0a\x01q"),
+        ("k1s-job", br#"{"id": "My Job", "type": "periodic", "executable": "/bin/true", "periodInSeconds": 30}"#),
+        ("k1s-config", b"[server]\nport = 4567\n"),
+    ]
 }
 
 /// A short log, its snapshot, and related requests and responses.

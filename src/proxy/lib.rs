@@ -41,6 +41,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 
+pub use crate::tunnel::understands_tunnel;
+
 use crate::control::Control;
 use crate::ingress::Ingress;
 use crate::memory::Memory;

@@ -25,6 +25,7 @@ mod tests;
 
 pub use bucket::{Bucket, Series, Upload};
 pub use error::Error;
+pub use format::understands;
 pub use keys::{Key, Keys};
 pub use nodes::NodeStore;
 pub use read::{Kind, Listed, Restore, Snapshot, Totals, receive, receive_over};

@@ -29,7 +29,7 @@ use messages::{
     Timestamp,
 };
 use protocol::Code;
-pub use protocol::Status;
+pub use protocol::{Status, understands};
 pub use server::serve;
 
 use crate::origin::Origin;

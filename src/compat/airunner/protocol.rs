@@ -172,6 +172,18 @@ pub(super) fn grpc_message(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, ESCAPED).to_string()
 }
 
+/// Whether the bytes are a request in any form, for the fuzzer.
+pub fn understands(bytes: &[u8]) -> bool {
+    use super::messages::{EnqueueJobRequest, ListJobsRequest, StreamJobEventsRequest};
+    let body = || Bytes::copy_from_slice(bytes);
+    let decodes = |form: &Form| {
+        form.decode::<EnqueueJobRequest>(body()).is_ok_and(|it| super::jobs::new_job(it, Some("app"), true).is_ok())
+            | form.decode::<ListJobsRequest>(body()).is_ok()
+            | form.decode::<StreamJobEventsRequest>(body()).is_ok()
+    };
+    Form::ALL.iter().filter(|form| decodes(form)).count() > 0
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::messages::ListJobsRequest;

@@ -127,6 +127,14 @@ pub(super) fn described(spec: &ServiceSpec, failures: u64) -> Value {
     job
 }
 
+/// Whether the bytes are a job that becomes a specification, for the fuzzer.
+pub fn understands(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<NewJob>(bytes).is_ok_and(|job| {
+        let id = job.id.clone().unwrap_or_default();
+        job.spec(&id, &Origin::listener("k1s"), None).is_ok_and(|spec| described(&spec, 0).is_object())
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

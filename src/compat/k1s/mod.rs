@@ -22,7 +22,7 @@ use narun_client::{Client, ClientError};
 use narun_spec::{RunMode, ServiceSpec};
 
 pub use config::port_in;
-pub use job::NewJob;
+pub use job::{NewJob, understands};
 use job::{described, id_of, name_of};
 pub use server::{send, serve};
 

@@ -173,3 +173,8 @@ fn item(header: &Header, records: Records, offset: u64, len: u64) -> io::Result<
     };
     Ok(Item { path, kind, attributes })
 }
+
+/// Whether a file is the archive of a layer, for the fuzzer.
+pub fn understands(archive: &File) -> bool {
+    Entries::of(archive).is_ok_and(|mut entries| std::iter::from_fn(|| entries.read().transpose()).all(|it| it.is_ok()))
+}

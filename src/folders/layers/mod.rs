@@ -15,5 +15,6 @@ mod stack;
 mod tests;
 
 pub use copy::copy_tree;
+pub use entries::understands;
 pub use pool::{Pool, layer_names};
 pub use stack::Stack;

@@ -12,6 +12,8 @@ mod stream;
 mod tests;
 mod wire;
 
+pub use wire::understands_tunnel;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 

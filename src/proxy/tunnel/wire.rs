@@ -82,3 +82,10 @@ pub(super) fn set_options(socket: &TcpStream) -> io::Result<()> {
     setsockopt(socket, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
     Ok(setsockopt(socket, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?)
 }
+
+/// Whether the bytes are a message of a tunnel or a link, for the fuzzer.
+pub fn understands_tunnel(bytes: &[u8]) -> bool {
+    minicbor::decode::<Request>(bytes).is_ok()
+        | minicbor::decode::<Reply>(bytes).is_ok()
+        | minicbor::decode::<Beat>(bytes).is_ok()
+}

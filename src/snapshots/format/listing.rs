@@ -124,7 +124,7 @@ impl Extent {
 
     pub(crate) fn serials(&self) -> Range<u64> {
         match *self {
-            Self::Chunks { first, count, .. } => first..first + count,
+            Self::Chunks { first, count, .. } => first..first.saturating_add(count),
             Self::Hole(_) | Self::Zeros(_) | Self::Uncut { .. } => 0..0,
         }
     }

@@ -71,7 +71,7 @@ pub(crate) struct Chunk {
 impl Pack {
     /// The serial after the last chunk.
     pub(crate) fn end(&self) -> u64 {
-        self.first + u64::from(self.count)
+        self.first.saturating_add(self.count.into())
     }
 
     pub(crate) fn table_range(&self) -> Range<u64> {
@@ -110,4 +110,19 @@ impl Chunk {
         };
         table.as_chunks().0.iter().map(chunk).collect()
     }
+}
+
+/// Whether the bytes are a decrypted root or listing, for the fuzzer. Any bytes are a table.
+pub fn understands(bytes: &[u8]) -> bool {
+    let ends = |extents: &[Extent]| listing::positioned(extents).map(|(_, it)| it.serials().end).collect::<Vec<_>>();
+    let root = minicbor::decode::<Root>(bytes).map(|root| {
+        let tables = root.packs.iter().map(Pack::table_range).count();
+        (tables, ends(&root.listing).into_iter().filter_map(|serial| locate(&root.packs, serial)).count())
+    });
+    let listing = listing::Listing::parse(bytes.to_vec()).map(|listing| {
+        let mut cursor = listing.cursor();
+        listing.entries().filter_map(|it| Some((it.size(), ends(cursor.find(it.path())?.extents())))).count()
+    });
+    std::hint::black_box(Chunk::read_table(bytes).last().map(Chunk::range));
+    root.is_ok() | listing.is_some()
 }
