@@ -32,7 +32,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 /// Prints a sign-in link that can be used once, within one minute. On a desktop, the link opens automatically. Over
 /// `ssh://`, the link leads to a port of this computer, and the command relays it until Ctrl-C.
 ///
-/// The web UI shows the whole cluster live and offers the same operations as the commands. --role sets its permissions.
+/// The web UI shows the whole cluster live and offers most operations of the commands. --role sets its permissions.
 /// If NARUN_TOKEN is set and none of --role, --run-as and --ttl is given, the session has that token's permissions.
 /// JSON keys: url, good_for_seconds.
 #[derive(Args, Debug)]

@@ -35,8 +35,8 @@ Examples:
 Types: node-joined, node-up, node-suspect, node-down, node-left, revision-accepted, revision-rolling, revision-healthy,
 revision-rolled-back, service-deleted, app-accepted, app-healthy, app-failed, app-rolled-back, app-deleted,
 instance-started, instance-exited, instance-out-of-memory, instance-backing-off, volume-failed-over,
-slot-claimed, slot-skipped, slot-missed, run-ended, job-ended; and for each of secret, file, token and ticket
-secret-changed and secret-deleted.")]
+slot-claimed, slot-skipped, slot-missed, run-ended, job-ended, workflow-waiting, workflow-ended; and for each of secret,
+file, token and ticket secret-changed and secret-deleted.")]
 pub(crate) struct Events {
     /// Show only the events of this app or service
     #[arg(value_name = "NAME")]

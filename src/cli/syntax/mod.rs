@@ -5,4 +5,6 @@ pub(crate) mod completion;
 pub(crate) mod dashes;
 pub(crate) mod help;
 pub(crate) mod man;
+#[cfg(all(test, node))]
+mod manual;
 pub(crate) mod mistyped;

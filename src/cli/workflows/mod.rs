@@ -184,7 +184,7 @@ pub(crate) struct Logs {
 
 /// Approve or reject a run that is waiting for approval
 ///
-/// An approved run continues; a rejected run fails. Only an admin can approve a run that they started themselves.
+/// An approved run continues; a rejected run ends. Only an admin can approve a run that they started themselves.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow approve 3fa9c1\n  narun workflow reject 3fa9c1")]
 pub(crate) struct Decide {

@@ -2,6 +2,7 @@
 //! equivalent.
 
 mod documented;
+pub(crate) mod examples;
 mod forms;
 mod process;
 mod refused;

@@ -45,6 +45,13 @@ fn app(text: &str) -> (Value, String) {
     (serde_norway::from_str(&yaml).unwrap(), notes.iter().map(|note| format!("{note}\n")).collect())
 }
 
+#[test]
+fn the_examples_of_the_manual_can_be_deployed() {
+    use crate::tests::examples::{COMPOSE, examples};
+    let apps: Vec<_> = examples().iter().filter(|text| text.starts_with(COMPOSE)).map(|text| app(text)).collect();
+    assert!(!apps.is_empty());
+}
+
 fn with_keys(keys: &str) -> String {
     format!("{{services: {{web: {{image: a, {keys}}}}}, volumes: {{data: {{}}}}, secrets: {{pw: {{file: pw}}}}}}")
 }
