@@ -1,4 +1,4 @@
-# Builds, signs and publishes the packages for a tag such as v0.13.0.
+# Runs the tests, and builds, signs and publishes the packages for a tag such as v0.14.0.
 #
 # The environment `release` needs the secret MINISIGN_SECRET_KEY, the content of a key file made with `minisign -G -W`,
 # and the variable MINISIGN_PUBLIC_KEY.
@@ -12,6 +12,21 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Run the quick tests
+        run: |
+          rustup update --no-self-update stable
+          scripts/test.sh
+      # These need root. Without `CI`, a test whose third-party program Ubuntu lacks is skipped.
+      - name: Run the other tests
+        run: sudo env -u CI HOME="$HOME" PATH="$PATH" scripts/test.sh --rest
+
   build:
     strategy:
       matrix:
@@ -81,7 +96,7 @@ jobs:
 
   # This job runs none of the code that was built, so no dependency can read the key.
   publish:
-    needs: [build, install, macos]
+    needs: [test, build, install, macos]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
