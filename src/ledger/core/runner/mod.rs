@@ -469,13 +469,7 @@ impl Runner {
         };
         // If the slot is the same as before, claim the same run again. If the ledger accepted the first claim, it
         // rejects this one and shows the run. A slot that has become too late is not claimed again.
-        let unclear = cron_job.questions.slots.take_claim().filter(|unclear| {
-            let before = &unclear.decide;
-            let trigger = before.claim.as_ref().map(|claim| claim.trigger);
-            unclear.may_repeat
-                && (before.cursor, trigger) == (cron_job.cursor, decision.claim.map(|(trigger, _)| trigger))
-        });
-        let run = unclear.and_then(|unclear| unclear.decide.claim).map(|claim| claim.run);
+        let run = cron_job.questions.repeat_or_supersede(cron_job.cursor, decision.claim.map(|(trigger, _)| trigger));
         let claim = decision
             .claim
             .map(|(trigger, scheduled)| spec.claim(run.unwrap_or_else(|| RunId(rng.random())), trigger, scheduled));
@@ -579,7 +573,8 @@ impl CronView {
             self.questions.slots.take_claim();
         }
         for run in self.open.iter().filter(|run| run.node == Some(me)) {
-            if self.questions.take_granted(run.id, run.fence) {
+            let was_superseded = self.questions.take_superseded(run.id) && run.attempt == 1;
+            if was_superseded || self.questions.take_granted(run.id, run.fence) {
                 self.retries.remove(&run.id);
                 self.grants.insert(run.id, Grant { fence: run.fence, at: Mono(0) });
             }

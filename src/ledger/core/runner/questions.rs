@@ -17,13 +17,18 @@
 //! until its run appears in the ledger. That run belongs to this process, because no other process claims under these
 //! IDs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use narun_core::ids::RunId;
 use narun_core::time::Mono;
 
 use crate::command::Decide;
-use crate::run::Fence;
+use crate::run::{Fence, Trigger};
+use crate::time::Slot;
+
+/// How many superseded claims of a cron job are remembered. The ledger grants an older one only if its command has
+/// been on its way for that many decisions, and the run is then recorded as lost.
+const SUPERSEDED_MAX: usize = 16;
 
 /// The state of the last request about one topic. `C` is what the topic's requests claim.
 #[derive(Debug, Default)]
@@ -110,6 +115,8 @@ pub(super) struct UnclearDecision {
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     pub(super) slots: QuestionState<UnclearDecision>,
+    /// The runs of unclear claims whose place another decision has taken. The earlier claim may still win.
+    superseded: VecDeque<RunId>,
     /// A run's claim is for its next attempt, after the attempt with this fence.
     runs: BTreeMap<RunId, QuestionState<Fence>>,
     /// No request is sent before this time, because the last request found no leader.
@@ -119,6 +126,27 @@ pub(super) struct Questions {
 impl Questions {
     pub(super) fn run(&mut self, run: RunId) -> &mut QuestionState<Fence> {
         self.runs.entry(run).or_default()
+    }
+
+    /// Takes the unclear decision before the next one is sent. Returns its run if the next one repeats its claim.
+    pub(super) fn repeat_or_supersede(&mut self, cursor: Slot, trigger: Option<Trigger>) -> Option<RunId> {
+        let UnclearDecision { decide, may_repeat } = self.slots.take_claim()?;
+        let claim = decide.claim?;
+        if may_repeat && (decide.cursor, Some(claim.trigger)) == (cursor, trigger) {
+            return Some(claim.run);
+        }
+        // A claim applies only at its own cursor, so a later cursor has settled it.
+        if decide.cursor == cursor {
+            self.superseded.truncate(SUPERSEDED_MAX - 1);
+            self.superseded.push_front(claim.run);
+        }
+        None
+    }
+
+    /// Whether a superseded claim was for this run. Forgets the claim.
+    pub(super) fn take_superseded(&mut self, run: RunId) -> bool {
+        let at = self.superseded.iter().position(|claimed| *claimed == run);
+        at.and_then(|at| self.superseded.remove(at)).is_some()
     }
 
     pub(super) fn pause_until(&mut self, moment: Mono) {

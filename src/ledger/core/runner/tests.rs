@@ -15,7 +15,7 @@ use narun_spec::schedule::Zone;
 use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, OnNodeLoss};
 
 use super::{Act, CronPlan, HeldAttempt, Runner, Specs};
-use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId, Stamped};
+use crate::command::{Claim, Command, CronKey, LeaseKey, Reply, SessionId, Stamped};
 use crate::leader::{Leader, Wanted, WantedSlots, Wants};
 use crate::machine::Machine;
 use crate::question::{Answer, CronUpdate, NodeUpdate, Question};
@@ -695,6 +695,54 @@ fn a_seed_repeats_a_simulation() {
 }
 
 /// The only request among these acts, with its ID.
+/// A frozen leader commits a claim after its slot has become too late, and another slot has been claimed instead.
+#[test]
+fn a_claim_that_wins_against_its_successor_is_carried_out() {
+    let policy = CronPolicy { starting_deadline_seconds: 1, catch_up: CatchUp::Latest, ..CronPolicy::default() };
+    let (me, specs) = (NodeKey([1; 32]), One(Some(spec("* * * * * *", policy))));
+    let (mut runner, mut rng) = (Runner::new(me, 1), ChaCha8Rng::seed_from_u64(1));
+    let mut update = CronUpdate {
+        cron_job: cron_job(),
+        is_held: true,
+        cursor: Slot(BEGIN - 1),
+        open: Vec::new(),
+        asked: Vec::new(),
+        timeline: None,
+        last_exit: None,
+    };
+    let (mut claims, mut launched) = (Vec::<Claim>::new(), Vec::new());
+    for step in 0..20 {
+        let now = Now { mono: Mono(100_000 + step * 500), wall: Wall(BEGIN * 1_000 + step * 500) };
+        runner.holding(now, []);
+        for act in runner.settle(now, &specs, &mut rng) {
+            let (id, answer) = match act {
+                Act::Ask { id, question: Question::Propose(Command::Open { .. }) } => {
+                    (id, Answer::Applied { index: 1, reply: Reply::Opened(SessionId(1)) })
+                }
+                Act::Ask { id, question: Question::Propose(Command::Decide(decide)) } => {
+                    claims.extend(decide.claim);
+                    (id, Answer::Unknown)
+                }
+                Act::Ask { id, .. } => {
+                    if claims.iter().any(|claim| claim.run != claims[0].run) {
+                        update.open = vec![claims[0].granted(Fence(2), me, LedgerTime::default())];
+                        update.cursor = Slot::at(claims[0].scheduled);
+                    }
+                    let cron_jobs = vec![update.clone()];
+                    (id, Answer::Renewed(Box::new(NodeUpdate { upto: 2 + step, cron_jobs, ..NodeUpdate::default() })))
+                }
+                Act::Launch { run, .. } => {
+                    launched.push(run.id);
+                    continue;
+                }
+                _ => continue,
+            };
+            runner.answered(now, id, answer);
+        }
+    }
+    assert_eq!(launched, [claims[0].run]);
+}
+
 fn asked(acts: &[Act]) -> (u64, &Question) {
     match acts {
         [Act::Ask { id, question }] => (*id, question),

@@ -353,6 +353,8 @@ impl<'a> Case<'a> {
             let is_faulted = node.is_none_or(|node| self.faults.touched(node, slot * 1_000, until, WORD_MAX_MS));
             match status {
                 "lost" | "failure-to-start" | "failure" | "aborted" if is_faulted => {}
+                // The ledger confirmed the claim after the slot's deadline.
+                "failure-to-start" if self.is_no_reason(slot, "missed", why).is_none() => {}
                 "success" => {
                     verdict.untrue.push(format!("{of} is recorded to have been run by {id}, which has left no trace"));
                 }
