@@ -53,7 +53,7 @@ pub(in crate::search) fn auditable(scene: &Scene) -> Vec<Spec> {
         let every = cron.schedule.strip_prefix("*/")?.split(' ').next()?.parse().ok()?;
         let deployment = Deployment { cron: Some(cron.clone()), ..Deployment::new(name.as_str(), "", anywhere(1)) };
         let taken = *history.first_deployed.get(name).filter(|_| is_constant)?;
-        let had_drains = history.has_any(&[Kind::DrainNode, Kind::DrainForShutdown]);
+        let had_drains = history.has_any(&[Kind::DrainNode, Kind::DrainForShutdown, Kind::Leave]);
         Some(Spec { deployment, every, taken, is_suspended: service.current.stopped, had_drains })
     };
     scene.view.services.iter().filter_map(|service| spec(service)).collect()
