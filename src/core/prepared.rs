@@ -42,6 +42,8 @@ impl LaunchPlan {
             && self.notify.is_none()
             && self.terminal.is_none()
             && self.confinement.network == Network::Host
+            // The filter is installed with the network, which a prepared run does not request.
+            && !self.teams.need_filter()
             // Private mounts would miss what the host mounts before the slot.
             && self.confinement.namespaces == Namespaces::default()
     }
@@ -77,6 +79,15 @@ mod tests {
     fn plan(run: u8, env: &[(&str, &str)]) -> LaunchPlan {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         LaunchPlan { run: RunId([run; 16]), env, ..crate::testing::plan("/bin/true".as_ref()) }
+    }
+
+    #[test]
+    fn a_run_whose_connections_are_filtered_is_not_prepared() {
+        let mut plan = LaunchPlan { is_ledger_run: true, ..plan(0, &[]) };
+        plan.teams.is_on_host = true;
+        assert!(plan.can_be_prepared());
+        plan.teams.ids.insert(1);
+        assert!(!plan.can_be_prepared());
     }
 
     #[test]

@@ -51,6 +51,16 @@ fn a_claim_stays_with_its_team_while_the_service_is_stopped_or_can_be_restored()
 }
 
 #[test]
+fn a_host_stays_with_its_team_while_a_rollback_can_return_to_it() {
+    let mut world = teams(&Limits::default());
+    for host in ["www.bank.test", "new.bank.test"] {
+        world.deploy(BANK, "bank-web", &routed(host)).unwrap();
+    }
+    assert!(!is_allowed(world.deploy(SHOP, "shop-web", &routed("www.bank.test"))));
+    assert!(is_allowed(world.deploy(BANK, "bank-old", &routed("www.bank.test"))));
+}
+
+#[test]
 fn a_port_that_two_teams_had_before_stays_deployable() {
     let (mut world, port) = (teams(&Limits::default()), "user: app, ports: [{name: a, port: 6000}]");
     for service in ["bank-web", "shop-web"] {
@@ -107,7 +117,11 @@ fn only_an_administrator_exceeds_the_ceiling_of_the_sandbox() {
         change(&mut world.solo.node, setting, None, Some(value)).unwrap();
     }
     assert!(!is_allowed(world.deploy(SHOP, "shop-web", wide)) && !is_allowed(world.exec(SHOP, "shop-wide")));
-    assert!(is_allowed(world.deploy(SHOP, "shop-web", "user: app")));
+    let relative = "user: app, mode: landlock, landlock: {paths: [{path: ., modes: r}]}";
+    assert!(!is_allowed(world.submit(SHOP, "shop-job", &format!("{relative}, workingDirectory: /"))));
+    assert!(
+        is_allowed(world.deploy(SHOP, "shop-web", "user: app")) && is_allowed(world.submit(SHOP, "shop-job", relative))
+    );
 }
 
 #[test]

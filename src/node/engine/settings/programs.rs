@@ -34,12 +34,15 @@ fn default_sandbox() -> Landlock {
 
 const ABOVE_CEILING: &str = "a sandbox that is wider than the cluster's default (`programs.ceiling`)";
 
-/// Whether rules open more of the host than the default sandbox. A relative path is in the program's own directory.
-fn is_wider(landlock: &Landlock) -> bool {
+/// Whether rules open more of the host than the default sandbox. A relative path is in the working directory, which is
+/// the program's own unless `directory` names another.
+fn is_wider(landlock: &Landlock, directory: Option<&str>) -> bool {
     let is_within = |PathRule { path, modes }: &PathRule| {
         let is_default = DEFAULT_PATHS.iter().any(|default| Path::new(path).starts_with(default))
             && ["r", "x", "rx"].into_iter().any(|letters| Modes::of_letters(letters) == *modes);
-        (is_default || !path.starts_with('/')) && path.split('/').all(|name| name != "..")
+        let is_own = |path: &str| !path.starts_with('/');
+        let stays_below = [path, directory.unwrap_or_default()].iter().all(|it| it.split('/').all(|name| name != ".."));
+        (is_default || is_own(path) && directory.is_none_or(is_own)) && stays_below
     };
     !landlock.paths.iter().all(is_within) || landlock.groups.iter().any(|group| !DEFAULT_GROUPS.contains(group))
 }
@@ -93,7 +96,8 @@ impl ClusterState {
         let (mut privileges, values, mut spec) = (spec.privileges(), self.values(), Cow::Borrowed(spec));
         if values.flag(Setting::SandboxCeiling) && values.text(Setting::DefaultMode) == Some("landlock") {
             self.apply_defaults(spec.to_mut());
-            let is_wider = spec.confinement.best_effort || spec.confinement.landlock.as_ref().is_some_and(is_wider);
+            let (landlock, directory) = (spec.confinement.landlock.as_ref(), spec.directory.as_deref());
+            let is_wider = spec.confinement.best_effort || landlock.is_some_and(|it| is_wider(it, directory));
             privileges.settings.extend((is_wider && spec.container.image.is_none()).then_some(ABOVE_CEILING));
         }
         privileges

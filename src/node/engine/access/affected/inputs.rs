@@ -15,6 +15,7 @@ use super::List;
 use crate::access::{Affected, Object};
 use crate::input::{NewFile, NewSecret};
 use crate::services::Used;
+use crate::settings::mirrors;
 
 impl List<'_> {
     pub(super) fn new_file(&mut self, new: &NewFile) {
@@ -142,7 +143,10 @@ impl List<'_> {
         let names = asked.or(known).filter(|names| !names.is_empty());
         let may_use = |user: &&ServiceName| names.map_or(login.owner.is_none(), |it| listed_as(it, user).is_some());
         for listed in cluster.listed_images() {
-            if listed.image.container.is_some_and(|image| login.covers(&image.reference)) {
+            let is_covered = |image: &Reference| {
+                login.covers(image) || mirrors::of(cluster.values(), image).iter().any(|it| login.covers(it))
+            };
+            if listed.image.container.is_some_and(|image| is_covered(&image.reference)) {
                 listed.used_by.iter().filter(may_use).for_each(|it| self.named_user(it, &Object::new("secret", name)));
             }
         }
@@ -156,8 +160,14 @@ impl List<'_> {
         match user.and_then(|user| listed_as(names, user)) {
             Some(listed) => {
                 self.document(DocKind::Service(listed.clone()));
-                // A part needs no rights over the other parts of its app.
-                self.named_user(user.filter(|_| !is_job).unwrap_or(listed), &Object::new("secret", secret));
+                // A part needs no rights over the other parts of its app. Any name can start like that of a part.
+                let is_part = |user: &&ServiceName| {
+                    *user == listed || cluster.app_of(user).is_some_and(|of| of.app.as_str() == listed.as_str())
+                };
+                self.named_user(
+                    user.filter(|it| !is_job && is_part(it)).unwrap_or(listed),
+                    &Object::new("secret", secret),
+                );
             }
             None if names.is_empty() => self.document(DocKind::Secret(secret.clone())),
             None => self.items.push(Affected::Reserved("using the login of another name".to_owned())),

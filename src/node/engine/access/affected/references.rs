@@ -85,7 +85,7 @@ impl List<'_> {
         self.read(Object::new("secret", secret), self.cluster.secrets.all().get(secret).map(|it| &it.services), reader);
     }
 
-    /// A host belongs to the services that have a route on it, or that would have one if they were restored.
+    /// A host belongs to the services that have a route on it, or that would have one after a restore or a rollback.
     fn route(&mut self, Route { host, .. }: &Route, current: Option<&ServiceSpec>) {
         let (cluster, through) = (self.cluster, Object::new("host", host));
         // A host takes its requests from the wildcard that matches it.
@@ -98,8 +98,10 @@ impl List<'_> {
             return;
         }
         self.items.push(Affected::Host(host.clone()));
-        for other in self.restorable().iter().filter(|other| has_host(other)) {
-            self.claimed(&other.name, &through);
+        let earlier = cluster.services.iter().flat_map(|service| &service.history).map(|rev| rev.spec.clone());
+        let owners = earlier.chain(self.restorable()).filter(|other| has_host(other)).map(|other| other.name.clone());
+        for owner in owners.collect::<BTreeSet<_>>() {
+            self.claimed(&owner, &through);
         }
     }
 
@@ -137,17 +139,10 @@ impl List<'_> {
         }
     }
 
-    /// The key of a new part counts as an alias if the other parts can have a use for that name already.
+    /// The key of a new part counts as an alias, because the other parts may use that name for another host.
     pub(super) fn new_part(&mut self, part: &ServiceName) {
-        let (cluster, Some(app)) = (self.cluster, self.app.clone()) else { return };
-        let key = part.as_str().strip_prefix(&format!("{app}-")).unwrap_or(part.as_str());
-        let has_alias = |other: &ServiceName| {
-            let mut aliases = cluster.services.get(other).into_iter().flat_map(|it| &it.current.spec.container.aliases);
-            aliases.any(|alias| alias == key || alias == part.as_str())
-        };
-        if cluster.services.get(part).is_none() && (key.contains('.') || cluster.live_parts(&app).iter().any(has_alias))
-        {
-            self.name_in_app(part, key);
+        if let Some(app) = self.app.as_ref().filter(|_| self.cluster.services.get(part).is_none()) {
+            self.name_in_app(part, part.as_str().strip_prefix(&format!("{app}-")).unwrap_or(part.as_str()));
         }
     }
 
