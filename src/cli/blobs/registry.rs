@@ -82,9 +82,20 @@ fn registry(text: &str) -> Result<String, &'static str> {
 /// The logins for one prefix, as far as the caller may see them.
 struct Known {
     prefix: String,
-    /// The name and the `--for` of each.
-    logins: Vec<(String, Vec<String>)>,
+    logins: Vec<KnownLogin>,
     scope: Grant,
+}
+
+struct KnownLogin {
+    secret: String,
+    /// Its `--for`.
+    users: Vec<String>,
+    /// The account, as [`account`] describes it.
+    description: String,
+}
+
+fn account(username: Option<&String>) -> String {
+    username.map_or("anonymous".to_owned(), |name| format!("user {name}"))
 }
 
 impl Known {
@@ -93,9 +104,8 @@ impl Known {
         let secrets = client.secrets().await.unwrap_or_default().into_iter();
         let logins = secrets.filter(|it| LoginName::of_secret(&it.name).is_some_and(|login| login.prefix == prefix));
         let scope = client.session().await.into_iter().flat_map(|session| session.scope).collect();
-        let (logins, scope) =
-            (logins.map(|it| (it.name, it.services)).collect(), Grant { scope, ..Grant::of(Right::Read) });
-        Self { prefix: prefix.to_owned(), logins, scope }
+        let logins = logins.map(|it| KnownLogin { secret: it.name, users: it.services, description: it.description });
+        Self { prefix: prefix.to_owned(), logins: logins.collect(), scope: Grant { scope, ..Grant::of(Right::Read) } }
     }
 
     fn named(&self, owner: Option<&String>) -> String {
@@ -104,25 +114,24 @@ impl Known {
 
     /// The secret of the login for these names, and whether it exists.
     fn secret_for(&self, users: &[String]) -> (String, bool) {
-        let (plain, shares) =
-            (self.named(None), |(_, names): &&(_, Vec<String>)| users.iter().any(|it| names.contains(it)));
-        let of_plain = self.logins.iter().find(|(name, _)| *name == plain);
+        let (plain, shares) = (self.named(None), |login: &&KnownLogin| users.iter().any(|it| login.users.contains(it)));
+        let of_plain = self.logins.iter().find(|login| login.secret == plain);
         let found = match users.is_empty() {
             true => of_plain.or(self.logins.first().filter(|_| self.logins.len() == 1)),
-            false => self.logins.iter().find(shares).or(of_plain.filter(|(_, names)| names.is_empty())),
+            false => self.logins.iter().find(shares).or(of_plain.filter(|login| login.users.is_empty())),
         };
         match found {
-            Some((name, _)) => (name.clone(), true),
+            Some(login) => (login.secret.clone(), true),
             None if of_plain.is_none() && self.scope.covers(Named::Input, &plain) => (plain, false),
             None => (self.named(users.first()), false),
         }
     }
 
     /// The secret and the `--for` of a login that is being stored.
-    fn to_store(&self, users: Option<Vec<String>>) -> Result<(String, Option<Vec<String>>), Failure> {
+    fn to_store(&self, account: &str, users: Option<Vec<String>>) -> Result<(String, Option<Vec<String>>), Failure> {
         let (plain, (secret, exists)) = (self.named(None), self.secret_for(users.as_deref().unwrap_or_default()));
         match users {
-            Some(users) if !users.is_empty() => Ok((secret, Some(users))),
+            Some(users) if !users.is_empty() => Ok((self.sparing_others(secret, account, &users)?, Some(users))),
             users if self.scope.covers(Named::Input, &plain) => Ok((plain, users)),
             None if exists => Ok((secret, None)),
             _ => {
@@ -132,6 +141,18 @@ impl Known {
                 Ok((self.named(Some(names.first().ok_or_else(missing)?)), Some(names)))
             }
         }
+    }
+
+    /// The secret for `users` that takes no login from other names. An account may narrow its own login.
+    fn sparing_others(&self, secret: String, account: &str, users: &[String]) -> Result<String, Failure> {
+        let is_foreign = |it: &&KnownLogin| it.secret == secret && it.description.split(',').next() != Some(account);
+        let Some(known) = self.logins.iter().find(is_foreign) else { return Ok(secret) };
+        if known.users.is_empty() {
+            return Ok(self.named(users.first()));
+        }
+        let Some(other) = known.users.iter().find(|it| !users.contains(it)) else { return Ok(secret) };
+        Err(Failure::failed(format!("this would replace the login of `{other}` ({})", known.description))
+            .hint("first store that login again, with a `--for` that lacks these names"))
     }
 }
 
@@ -181,10 +202,10 @@ impl Login {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let password = self.username.as_ref().map(|_| self.password()).transpose()?;
         let Self { registry, username, plain_http, users, .. } = self;
-        let who = username.as_ref().map_or("anonymous".to_owned(), |name| format!("user {name}"));
+        let who = account(username.as_ref());
         let value =
             serde_json::to_string(&RegistryLogin { username, password, plain_http }).map_err(Failure::failed)?;
-        let (name, services) = Known::of(client, &registry).await.to_store(users.map(given))?;
+        let (name, services) = Known::of(client, &registry).await.to_store(&who, users.map(given))?;
         let new = NewSecret {
             name,
             value: Some(Hidden::new(value)),
@@ -209,5 +230,28 @@ impl Login {
             "" => Err(Failure::failed("the password is empty; nothing was stored")),
             password => Ok(Hidden::new(password.to_owned())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The secret that a login of `shopbot` for `shop` is stored in, beside a login with this account and `--for`.
+    fn stored_beside(description: &str, users: &[&str]) -> Option<String> {
+        let mut known = Known { prefix: "ghcr.io".to_owned(), logins: Vec::new(), scope: Grant::of(Right::Read) };
+        let (secret, users) = (known.named(None), users.iter().map(|it| (*it).to_owned()).collect());
+        known.logins.push(KnownLogin { secret, users, description: description.to_owned() });
+        let (secret, _) = known.to_store("user shopbot", Some(vec!["shop".to_owned()])).ok()?;
+        Some(LoginName::of_secret(&secret).unwrap().owner.unwrap_or_default())
+    }
+
+    #[test]
+    fn a_login_takes_no_login_from_other_names() {
+        assert_eq!(stored_beside("user bankbot", &[]).as_deref(), Some("shop"));
+        assert_eq!(stored_beside("user bankbot", &["bank"]).as_deref(), Some("shop"));
+        assert_eq!(stored_beside("user bankbot", &["bank", "shop"]), None);
+        assert_eq!(stored_beside("user bankbot", &["shop"]).as_deref(), Some(""));
+        assert_eq!(stored_beside("user shopbot, plain HTTP", &[]).as_deref(), Some(""));
     }
 }
