@@ -16,7 +16,7 @@ use narun_ledger_core::voters::Candidate;
 
 use crate::effect::{Effect, Response};
 use crate::input::{Input, LedgerEvent};
-use crate::tests::{BINARY, Node};
+use crate::tests::Node;
 
 /// The length of one time step.
 pub(crate) const STEP: Duration = Duration::from_millis(50);
@@ -122,8 +122,9 @@ impl SoloCluster {
         });
         self.members = members.into_iter().last().unwrap_or_else(|| self.members.clone());
         if self.has_binary {
-            let made = self.node.take(|effect| matches!(effect, Effect::MakeExecutable(_)).then_some(()));
-            made.iter().for_each(|()| self.node.input(Input::Blob(BlobEvent::Executable(BINARY))));
+            let made =
+                self.node.take(|effect| if let Effect::MakeExecutable(hash) = effect { Some(*hash) } else { None });
+            made.into_iter().for_each(|hash| self.node.input(Input::Blob(BlobEvent::Executable(hash))));
         }
         let launched = self.node.take(|effect| match effect {
             Effect::Launch(plan) => Some(LaunchPlan::clone(plan)),

@@ -106,7 +106,14 @@ impl ClusterState {
             }
             Ok(planned)
         });
-        let parts: Vec<Planned> = parts.collect::<Result<_, Refusal>>()?;
+        let mut parts: Vec<Planned> = parts.collect::<Result<_, Refusal>>()?;
+        let added = app
+            .current
+            .revision
+            .parts
+            .iter()
+            .filter(|it| how.is_automatic && target.revision.part(&it.service).is_none());
+        parts.extend(added.filter_map(|part| self.keep_import(part)));
         let (commit, like) = (target.revision.commit.clone(), Some(target.id.number));
         let message = target.revision.message.clone();
         Ok(Plan { commit, message, like, removed: self.left_out(&app.name, &parts), parts, ..plan })
@@ -132,6 +139,15 @@ impl ClusterState {
             format!("`{}` keeps its new image and secrets, because it may have upgraded its volumes", part.service);
         let service = self.in_line(later)?;
         self.is_upgraded(later, &self.revision_for(part)?).then(|| kept(service, later, part, note))
+    }
+
+    /// The plan for an added part that an automatic rollback must not stop. Its next start would take half an import for
+    /// a whole one.
+    fn keep_import(&self, part: &Part) -> Option<Planned> {
+        let service = self.in_line(part).filter(|it| self.is_initializing(it) && !it.current.spec.shares_volumes())?;
+        let note = format!("`{}` stays, because it may be initializing its volumes", part.service);
+        let alone = Part { depends_on: Default::default(), has_pre_deploy: false, ..part.clone() };
+        service.current.spec.traffic.routes.is_empty().then(|| kept(service, part, &alone, note))
     }
 
     /// The pins with which a service returns to an earlier revision.

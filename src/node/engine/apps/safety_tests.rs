@@ -3,9 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{RunId, SecretName};
+use narun_core::image::Image;
 use narun_core::inspection::Collision;
+use narun_core::oci::{Config, Container, Digest, Layer};
 use narun_core::plan::ProcessEvent;
+use narun_core::platform::Platform;
+use narun_core::release::Blob;
 use narun_crdt::app::Stamp;
 use narun_crdt::secret::Sealing;
 
@@ -15,14 +20,14 @@ use super::{AppRollback, Sent, Up};
 use crate::effect::{Effect, Response};
 use crate::input::{FilesEvent, Input, NewSecret, Request, SealedSecret, SecretEvent};
 use crate::solo_cluster::{SoloCluster, name};
-use crate::tests::Node;
+use crate::tests::{BINARY, Node};
 
 /// A cluster whose programs are named by their last argument, followed by the value of their secret. Those with `bad`
 /// in that name fail, and those with `slow` keep a command running. A ciphertext is the value itself.
 struct Shop {
     cluster: SoloCluster,
     running: BTreeMap<RunId, String>,
-    /// Whether ports refuse connections.
+    /// Whether ports refuse connections, and health checks fail.
     is_deaf: bool,
     collision: Option<Collision>,
 }
@@ -43,7 +48,10 @@ impl Shop {
             cluster.wait(Duration::from_millis(250));
             let checked = |run, error| Input::Process(ProcessEvent::Checked { run, error });
             let inputs = cluster.node.take(|effect| match effect {
-                Effect::Check(plan) => Some(checked(plan.run, None)),
+                Effect::Check(plan) => {
+                    let is_failing = self.is_deaf && plan.probe().is_some();
+                    Some(checked(plan.run, is_failing.then(|| "importing".to_owned())))
+                }
                 Effect::Probe(probe) => Some(checked(probe.name, self.is_deaf.then(|| "refused".to_owned()))),
                 Effect::Inspect(it) => {
                     Some(Input::Files(FilesEvent::Inspected { run: it.run, found: self.collision.clone() }))
@@ -103,6 +111,25 @@ impl Shop {
     fn deploy(&mut self, tag: &str, fields: &str, value: Option<&str>) -> Vec<String> {
         self.up(tag, fields, value);
         self.run()
+    }
+
+    /// Deploys `web`, and version `db` of a database image with a health check.
+    fn deploy_database(&mut self, db: u8) -> Vec<String> {
+        let layer = Layer { blob: Blob { hash: BINARY, size: 100 }, diff_id: Digest([db; 32]) };
+        let config = Config { cmd: vec![format!("db-{db}")], ..Config::default() };
+        let container = Container::new("db:1".parse().unwrap(), Digest([db; 32]), vec![layer], config).unwrap();
+        for blob in container.blobs() {
+            self.cluster.node.input(Input::Blob(BlobEvent::Stored(blob.hash, blob.size)));
+        }
+        let part = format!(
+            "image: 'db:1', args: [serve, db-{db}], volumes: [{{name: v, path: /v}}], health: {{exec: {{command: [ping]}}}}"
+        );
+        let mut new = request("v1", &format!("services: {{web: {{args: [web]}}, db: {{{part}}}}}"));
+        for part in new.parts.iter_mut().filter(|part| part.spec.container.image.is_some()) {
+            part.images = vec![Image::of_container(Platform::new("linux", "amd64"), container.clone())];
+        }
+        up(&mut self.cluster.node, new).unwrap();
+        self.run_for(200).into_iter().filter(|word| word.contains("db")).collect()
     }
 
     fn current_value(&self) -> String {
@@ -390,4 +417,25 @@ fn a_repeated_request_gets_its_revision_even_after_the_rollback() {
         shop.run();
     }
     assert_eq!((ids[0], shop.outcomes()), (ids[1], vec!["healthy", "rolled-back", "healthy"]));
+}
+
+#[test]
+fn neither_a_rollback_nor_another_up_interrupts_the_first_import_of_an_added_database() {
+    let mut shop = Shop::new();
+    shop.deploy("v1", "services: {web: {args: [web]}}", None);
+    shop.is_deaf = true;
+    assert_eq!(shop.deploy_database(1), ["db-1"]);
+    assert_eq!(shop.deploy_database(1), [""; 0]);
+    shop.is_deaf = false;
+    assert_eq!((shop.run(), shop.outcomes()[0]), (Vec::new(), "healthy"));
+}
+
+#[test]
+fn a_database_whose_upgrade_outlasts_its_check_is_not_downgraded() {
+    let mut shop = Shop::new();
+    assert_eq!(shop.deploy_database(1), ["db-1"]);
+    shop.is_deaf = true;
+    assert_eq!(shop.deploy_database(2), ["-db-1", "db-2"]);
+    shop.is_deaf = false;
+    assert_eq!((shop.run(), shop.outcomes()[0]), (Vec::new(), "healthy"));
 }

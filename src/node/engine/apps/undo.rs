@@ -122,19 +122,16 @@ impl ClusterState {
         runners.all(|runner| self.has_run(of, runner))
     }
 
-    /// Whether a part has started a new container image on its data, and has not failed. The earlier image may be
-    /// unable to read what it has written since.
+    /// Whether a part has started a new container image on its data, and has not failed or is still at work. The earlier
+    /// image may be unable to read what it has written since.
     pub(super) fn is_upgraded(&self, part: &Part, earlier: &Rev) -> bool {
         let Some(service) = self.in_line(part).filter(|service| undone(service, part.stamp).is_none()) else {
             return false;
         };
         let current = &service.current;
-        let images = |rev: &Rev| rev.revision.images.iter().filter_map(|it| it.container_hash()).collect::<Vec<_>>();
         let reported = || self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
-        [current, earlier].iter().all(|rev| rev.spec.uses_volumes() || rev.spec.writes_to_node())
-            && !images(earlier).is_empty()
-            && images(current) != images(earlier)
+        current.upgrades_data_of(earlier)
             && reported().any(|one| one.launch_hash == current.launch_hash && one.run.is_some())
-            && !reported().any(|one| shows_failure(one, current))
+            && (!reported().any(|one| shows_failure(one, current)) || self.is_converting(service, earlier))
     }
 }

@@ -169,9 +169,7 @@ impl<'a> Version<'a> {
             restarts_max: self.rev.spec.supervision.restarts_max,
             health: health.or_else(|| is_startup_check.then(Timing::default)),
             is_startup_check,
-            // Images are made for Docker, where a check stops nothing. They initialize their data before they pass it.
-            is_patient: checked.container.image.is_some()
-                && matches!(checked.health, Some(Health { probe: Probe::Exec { .. }, .. })),
+            is_patient: self.rev.is_patient(),
             spares_unhealthy: self.rev.spec.health.is_none() && self.rev.spec.supervision.restarts_max == Some(0),
             slow_after,
             watchdog_seconds: match &self.rev.spec.health {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Outcome;
 use narun_crdt::roster::{InstanceReport, State};
-use narun_spec::RunMode;
+use narun_spec::{Health, Probe, RunMode};
 
 use super::placement::Assignment;
 use super::{Rev, Service, pre_deploy};
@@ -167,6 +167,44 @@ pub(crate) fn is_given_up(one: &InstanceReport) -> bool {
         State::CrashLoop => true,
         State::Finished => !one.ready,
         _ => false,
+    }
+}
+
+impl ClusterState {
+    /// Whether an image with data is still running towards its first successful check, however late that is. It may be
+    /// importing or converting its data, which a stop would leave half done.
+    pub(crate) fn is_initializing(&self, service: &Service) -> bool {
+        let Rev { spec, launch_hash, .. } = &service.current;
+        let reports = self.reports.reports(&service.name).filter(|(node, _)| **node == self.me || self.is_up(node));
+        let is_starting = |one: &InstanceReport| {
+            one.launch_hash == *launch_hash && one.state() == State::Running && !one.ready && !one.was_ready
+        };
+        service.current.is_patient()
+            && (spec.uses_volumes() || spec.writes_to_node())
+            && reports.flat_map(|(_, report)| &report.instances).any(is_starting)
+    }
+
+    /// Whether an automatic rollback to `earlier` would downgrade an image that is initializing. A routed service
+    /// returns nevertheless, because its site is down.
+    pub(crate) fn is_converting(&self, service: &Service, earlier: &Rev) -> bool {
+        let current = &service.current;
+        current.spec.traffic.routes.is_empty() && current.upgrades_data_of(earlier) && self.is_initializing(service)
+    }
+}
+
+impl Rev {
+    /// Images are made for Docker, where a check stops nothing. They initialize their data before they pass it.
+    pub(crate) fn is_patient(&self) -> bool {
+        let checked = self.checked_spec();
+        checked.container.image.is_some() && matches!(checked.health, Some(Health { probe: Probe::Exec { .. }, .. }))
+    }
+
+    /// Whether this revision runs another container image on the data of `earlier`.
+    pub(crate) fn upgrades_data_of(&self, earlier: &Self) -> bool {
+        let images = |rev: &Self| rev.revision.images.iter().filter_map(|it| it.container_hash()).collect::<Vec<_>>();
+        [self, earlier].iter().all(|rev| rev.spec.uses_volumes() || rev.spec.writes_to_node())
+            && !images(earlier).is_empty()
+            && images(self) != images(earlier)
     }
 }
 

@@ -97,7 +97,8 @@ impl ClusterState {
         // If the target of a rollback fails too, the revision is not at fault.
         let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK)?;
         let late = self.instances.late(service)?;
-        let earlier = self.fallback(service, late.ran_before)?;
+        let earlier =
+            self.fallback(service, late.ran_before).filter(|earlier| !self.is_converting(service, earlier))?;
         self.check_secrets(&earlier.spec).is_ok().then(|| (late, earlier.clone()))
     }
 
