@@ -14,7 +14,6 @@ use hyper::body::Incoming;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::TokioIo;
 use rustls::crypto::ring;
@@ -22,7 +21,6 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
-use tower_service::Service;
 
 use crate::proxies::{Proxies, unbracketed};
 use crate::{Sender, chain, empty, full, shake_hands};
@@ -142,11 +140,8 @@ impl Web {
     }
 
     async fn connect(&self, uri: &Uri) -> Result<Sender, WebError> {
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        // The outer error names only the step.
-        let cause = |error: &dyn Error| WebError::NoResponse(chain(error.source().unwrap_or(error)));
-        let stream = connector.call(uri.clone()).await.map_err(|error| cause(&error))?.into_inner();
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+        let stream = narun_sys::dial::connect(host_of(uri), port).await.map_err(failed)?;
         match uri.scheme_str() {
             Some("https") => self.shake_hands_securely(uri, stream).await,
             _ => shake_hands(stream).await.map_err(failed),

@@ -1,5 +1,7 @@
 //! Sends a message as a mail. Shell.
 
+use std::net::IpAddr;
+
 use lettre::address::Envelope;
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::transport::smtp::Error;
@@ -11,6 +13,7 @@ use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use narun_core::permanent;
 use narun_core::shell_error::ShellError;
 use narun_crdt::notification::{DeliveryError, Message};
+use narun_sys::dial;
 
 use crate::address::{Address, PLAIN_SMTP, credentials, greeting, mailbox};
 use crate::{failure, text};
@@ -26,8 +29,9 @@ pub(crate) async fn send(address: &Address, message: &Message) -> Result<(), Del
         "smtps" => (Tls::Wrapper(tls_of(host.clone(), address.roots.clone()).await?), 465),
         _ => (Tls::Required(tls_of(host.clone(), address.roots.clone()).await?), 587),
     };
-    let mut server =
-        AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host).port(url.port().unwrap_or(port)).tls(tls);
+    let port = url.port().unwrap_or(port);
+    let address = responding(&host, port).await.map_err(|error| failure(format!("cannot connect: {error}")))?;
+    let mut server = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(address.to_string()).port(port).tls(tls);
     if let Some((user, password)) = credentials(&url) {
         server = server.credentials(Credentials::new(user, password));
     }
@@ -58,15 +62,23 @@ pub(crate) async fn send(address: &Address, message: &Message) -> Result<(), Del
     })
 }
 
+/// An address of the server that accepts connections. The library would wait for the first one until the time is up.
+async fn responding(host: &str, port: u16) -> std::io::Result<IpAddr> {
+    match dial::resolve(host, port).await? {
+        addresses if addresses.len() == 1 => Ok(addresses[0].ip()),
+        addresses => Ok(dial::connect_any(addresses).await?.peer_addr()?.ip()),
+    }
+}
+
 /// The host's name, if it is a full one, as the greeting requires (RFC 5321, section 4.1.4).
 fn own_name() -> Option<String> {
     let name = nix::unistd::gethostname().ok()?.into_string().ok();
     name.filter(|name| name.contains('.') && !name.ends_with(".localdomain"))
 }
 
-/// The codes of section 4.3.2 for `RCPT`. Others, such as that of a refused login, are not worth another attempt.
+/// Servers refuse a recipient with almost any code. A closing server or a refused login is not worth another attempt.
 fn may_be_about_a_recipient(error: &Error) -> bool {
-    error.status().is_some_and(|code| matches!(u16::from(code), 450..=452 | 501 | 550..=554))
+    error.status().is_some_and(|code| !matches!(u16::from(code), 421 | 454 | 534 | 535 | 538))
 }
 
 /// The server's text may repeat the login.

@@ -3,6 +3,7 @@
 mod blocking;
 pub mod cause;
 pub mod clock;
+pub mod dial;
 pub mod events;
 pub mod frames;
 #[cfg(target_os = "linux")]

@@ -17,7 +17,7 @@ use narun_core::backoff::doubled;
 use narun_node::host_watch::has_space;
 use narun_sys::blocking;
 
-use crate::receiver::{Failure, Receiver, gzip};
+use crate::receiver::{Failure, Receiver, gzip, halve_last};
 
 /// The size at which an outbox takes no more requests. That is about twenty million log lines.
 const LEN_MAX: u64 = 512 << 20;
@@ -119,30 +119,41 @@ impl Outbox {
     pub(crate) async fn deliver(&self, mut receiver: Receiver) {
         let (mut queue, (first_pause, longest_pause)) = (self.queue.subscribe(), RETRY_AFTER);
         let (mut pause, mut errors) = (first_pause, 0);
-        // What is left of the two oldest files.
+        // What is left of the oldest file, and of the newest.
         let mut unsent: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
         loop {
-            let oldest: Vec<u64> = queue.borrow_and_update().files.iter().take(2).map(|(number, _)| *number).collect();
-            let Some(&number) = oldest.first() else {
+            let ends = {
+                let files = &queue.borrow_and_update().files;
+                files.front().zip(files.back()).map(|(oldest, newest)| (oldest.0, newest.0))
+            };
+            let Some((number, newest)) = ends else {
                 tokio::select! {
                     _ = queue.changed() => {}
                     () = receiver.pause(IDLE_LOOK_EVERY) => {}
                 }
                 continue;
             };
-            let others_pass = match oldest.get(1).filter(|_| errors >= SUSPECTED_AFTER) {
-                Some(&next) => self.deliver_one(next, &mut unsent, &mut receiver).await.is_ok(),
-                None => false,
-            };
+            unsent.retain(|known, _| [number, newest].contains(known));
+            let is_suspected = errors >= SUSPECTED_AFTER;
+            let others_pass =
+                is_suspected && newest != number && self.deliver_one(newest, &mut unsent, &mut receiver).await.is_ok();
             match self.deliver_one(number, &mut unsent, &mut receiver).await {
                 Ok(()) => (pause, errors) = (first_pause, 0),
                 Err(failure) if others_pass && failure.is_server_error() => {
-                    receiver.lost(&failure.cause());
-                    unsent.get_mut(&number).map(Vec::pop);
-                    (pause, errors) = (first_pause, 0);
+                    let requests = unsent.entry(number).or_default();
+                    if !halve_last(requests, false).await {
+                        receiver.lost(&failure.cause());
+                        requests.pop();
+                        errors = 0;
+                    }
+                    pause = first_pause;
                 }
                 Err(failure) => {
                     errors = if failure.is_server_error() { errors + 1 } else { 0 };
+                    // Some receivers report their size limit in this way.
+                    if is_suspected && failure.is_server_error() {
+                        halve_last(unsent.entry(number).or_default(), false).await;
+                    }
                     receiver.pause(failure.retry_after().unwrap_or_default().max(pause)).await;
                     pause = doubled(pause, 1, longest_pause);
                 }

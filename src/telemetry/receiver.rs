@@ -124,17 +124,10 @@ impl Receiver {
                 return Err(failure);
             }
             let is_too_large = matches!(failure, Failure::Status { status: StatusCode::PAYLOAD_TOO_LARGE, .. });
-            let halve = move || {
-                let mut request = Vec::new();
-                GzDecoder::new(&body[..])
-                    .read_to_end(&mut request)
-                    .ok()
-                    .filter(|len| is_too_large || *len > HALVED_ABOVE)?;
-                Some(halves(&request)?.map(|half| gzip(&half)))
-            };
-            match blocking(halve).await {
-                Some([first, second]) => requests.extend([second, first]),
-                None => self.lost(&failure.cause()),
+            requests.push(body);
+            if !halve_last(requests, is_too_large).await {
+                requests.pop();
+                self.lost(&failure.cause());
             }
         }
         Ok(())
@@ -219,4 +212,18 @@ impl Receiver {
         }
         request.body(body).map_err(|_| permanent!("invalid `otlp.endpoint` or `otlp.headers`"))
     }
+}
+
+/// Replaces the last of some compressed requests with its halves, if it is large or known to be too large.
+pub(crate) async fn halve_last(requests: &mut Vec<Vec<u8>>, is_too_large: bool) -> bool {
+    let Some(body) = requests.last().cloned() else { return false };
+    let halve = move || {
+        let mut request = Vec::new();
+        GzDecoder::new(&body[..]).read_to_end(&mut request).ok().filter(|len| is_too_large || *len > HALVED_ABOVE)?;
+        Some(halves(&request)?.map(|half| gzip(&half)))
+    };
+    let Some([first, second]) = blocking(halve).await else { return false };
+    requests.pop();
+    requests.extend([second, first]);
+    true
 }

@@ -11,7 +11,6 @@ use narun_sys::cause::why;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -28,7 +27,7 @@ static CONNECTOR: OnceCell<TlsConnector> = OnceCell::const_new();
 /// A server that is given by its IP address needs a certificate for `host`, the name that the client has requested.
 pub(crate) async fn open(server: &Server, host: &str) -> Result<Stream, Failed> {
     let open = async {
-        let socket = TcpStream::connect((server.host.as_str(), server.port)).await?;
+        let socket = narun_sys::dial::connect(&server.host, server.port).await?;
         socket.set_nodelay(true)?;
         if !server.is_tls {
             return Ok(Stream::tcp(socket));

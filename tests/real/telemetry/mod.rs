@@ -223,6 +223,8 @@ fn a_large_request_is_split_and_one_that_always_fails_blocks_no_other() {
 
     cluster[0].ok(&["job", "run", "--", "/bin/echo", "crash"]);
     eventually("the request to fail", || responses().contains("logs 500").then_some(()));
+    cluster[0].ok(&["job", "run", "--", "/bin/echo", "crash"]);
+    eventually("it to fail again", || (responses().matches("logs 500").count() > 2).then_some(()));
     cluster[0].ok(&["job", "run", "--", "/bin/echo", "afterwards"]);
     receiver.line("afterwards");
     eventually("a report of the loss", || problem(&cluster[0], "the OTLP receiver rejected logs: HTTP status 500"));

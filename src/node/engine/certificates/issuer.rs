@@ -439,9 +439,11 @@ fn order_failed(cluster: &ClusterState, mut record: Record, error: TaskError, ou
         }
         failure.avoided.push(cluster.me);
     }
-    record
-        .order
-        .take_if(|_| !is_unreachable && failure.outages > 0 && failure.outages.is_multiple_of(ORDER_ERRORS_MAX));
+    let is_given_up = !is_unreachable && failure.outages > 0 && failure.outages.is_multiple_of(ORDER_ERRORS_MAX);
+    if record.order.take_if(|_| is_given_up).is_some() {
+        // The CA has named that time for this order. Without an order, it would pause all hosts.
+        failure.retry_at = failure.retry_at.max(failure.retry_after.take().unwrap_or_default());
+    }
     write_record(&Record { failure: Some(failure), ..record }, out);
 }
 

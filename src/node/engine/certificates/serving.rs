@@ -131,6 +131,15 @@ impl Certificates {
     }
 }
 
+impl ClusterState {
+    /// Whether another ingress node still has the certificate that a host had from a secret.
+    fn is_served_elsewhere(&self, host: &str) -> bool {
+        let others = self.reachable_ingress().filter(|node| *node != self.me);
+        let mut reports = others.filter_map(|node| self.reports.own_certificates(&node)?.by_host.get(host));
+        reports.any(|it| it.served.is_some())
+    }
+}
+
 impl Certificates {
     pub(super) fn settle_serving(&mut self, cluster: &ClusterState, out: &mut Out) {
         let is_ingress = cluster.certificates.ingress.contains(&cluster.me);
@@ -149,12 +158,10 @@ impl Certificates {
                 Source::Secret(secret) => {
                     is_coming(secret) || serving.inspections.get(secret).is_some_and(|it| it.result.is_none())
                 }
-                _ => cluster
-                    .certificates
-                    .records
-                    .get(name)
-                    .and_then(|it| it.issued.as_ref())
-                    .is_some_and(|it| is_coming(&Record::secret_of(&it.key))),
+                _ => match cluster.certificates.records.get(name).and_then(|it| it.issued.as_ref()) {
+                    Some(issued) => is_coming(&Record::secret_of(&issued.key)),
+                    None => cluster.is_served_elsewhere(name),
+                },
             });
         let mut by_key: BTreeMap<&[u8], Served> = BTreeMap::new();
         for (host, loaded) in &serving.by_host {

@@ -405,14 +405,16 @@ fn the_role_moves_on_from_each_issuer_that_cannot_reach_the_ca() {
 
 #[test]
 fn an_error_of_the_ca_for_one_host_delays_no_other() {
-    let mut world = World::new(0, &[true]);
-    world.ca.broken = Some("bad.example.com");
-    world.deploy("{host: bad.example.com}").unwrap();
-    world.wait(140 * SECOND);
-    assert!(world.ca.orders.len() > 1, "a failing order is replaced");
-    world.deploy(&format!("{{host: bad.example.com}}, {{host: {HOST}}}")).unwrap();
-    world.wait(15 * SECOND);
-    assert!(world.serves(HOST));
+    for retry_after in [None, Some(60 * SECOND)] {
+        let mut world = World::new(0, &[true]);
+        (world.ca.broken, world.ca.broken_for) = (Some("bad.example.com"), retry_after);
+        world.deploy("{host: bad.example.com}").unwrap();
+        world.wait(140 * SECOND);
+        assert!(world.ca.orders.len() > 1 || retry_after.is_some(), "a failing order is replaced");
+        world.deploy(&format!("{{host: bad.example.com}}, {{host: {HOST}}}")).unwrap();
+        world.wait(15 * SECOND);
+        assert!(world.serves(HOST));
+    }
 }
 
 #[test]
@@ -447,6 +449,11 @@ fn an_own_certificate_outlasts_restarts_until_its_successor_exists() {
         assert_eq!(world.served(HOST), [Some("shop.example.com 6000".to_owned())]);
         assert!(world.row().description.is_some());
     }
+    world.add(true);
+    let awaits_keys = |world: &World| world.hosts[4].node.engine.components.certificates.awaits_keys();
+    assert!(awaits_keys(&world), "a new ingress node lacks that certificate, and must not get requests");
+    world.ca.error = None;
+    world.until(|world| !awaits_keys(world));
 }
 
 #[test]

@@ -20,6 +20,8 @@ pub(super) struct Ca {
     pub(super) orders: Vec<Order>,
     /// The host whose signing requests get status 500.
     pub(super) broken: Option<&'static str>,
+    /// The `Retry-After` of those responses.
+    pub(super) broken_for: Option<std::time::Duration>,
     /// Where every name leads.
     pub(super) location: Location,
     pub(super) revoked: Vec<String>,
@@ -58,7 +60,7 @@ impl Ca {
                 Outcome::Placed { url, challenge: Some(challenge) }
             }
             Task::Complete { host, .. } if self.broken == Some(&host) => {
-                Outcome::Failed(error(Cause::Unavailable, "500"))
+                Outcome::Failed(TaskError { retry_after: self.broken_for, ..error(Cause::Unavailable, "500") })
             }
             Task::Complete { order: placed, key, .. } => {
                 let order = &mut self.orders[placed.url.parse::<usize>().unwrap()];
