@@ -130,15 +130,19 @@ impl Take {
         if !rows.is_empty() {
             output.answer(&rows, || rows.iter().map(taken_text).collect())?;
         }
-        for Row { instance, volume, omitted, omitted_count, .. } in rows.iter().filter(|row| row.omitted_count > 0) {
-            let more = omitted_count.saturating_sub(omitted.len() as u64);
-            let more = if more > 0 { format!(", and {more} more") } else { String::new() };
-            note(format!("warning: the snapshot of `{instance}/{volume}` omits {}{more}", omitted.join(", ")));
-        }
+        rows.iter().for_each(warn_of_omitted);
         if rows.iter().any(|row| row.local) {
             note(NO_BACKUP);
         }
         if errors.is_empty() { Ok(()) } else { Err(Failure::failed(errors.join("\n"))) }
+    }
+}
+
+pub(crate) fn warn_of_omitted(Row { instance, volume, omitted, omitted_count, .. }: &Row) {
+    let more = omitted_count.saturating_sub(omitted.len() as u64);
+    let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+    if *omitted_count > 0 {
+        note(format!("warning: the snapshot of `{instance}/{volume}` omits {}{more}", omitted.join(", ")));
     }
 }
 

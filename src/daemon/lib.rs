@@ -22,6 +22,7 @@ mod error;
 mod former;
 mod http;
 mod interfaces;
+mod last_snapshots;
 mod ledger;
 mod lone;
 mod marker_file;

@@ -43,12 +43,13 @@ pub(crate) struct Signals {
     stop_asked: mpsc::Receiver<()>,
     successor_asked: mpsc::Receiver<Successor>,
     successor: Option<Successor>,
+    is_stop_asked: bool,
 }
 
 impl Signals {
     pub(crate) fn listen(stop_asked: mpsc::Receiver<()>, successor_asked: mpsc::Receiver<Successor>) -> Self {
         let (terminate, interrupt) = (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
-        Self { terminate, interrupt, stop_asked, successor_asked, successor: None }
+        Self { terminate, interrupt, stop_asked, successor_asked, successor: None, is_stop_asked: false }
     }
 
     /// Waits for the first trigger.
@@ -56,12 +57,20 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => Ending::NodeOnly,
             _ = self.interrupt.recv() => Ending::Everything,
-            Some(()) = self.stop_asked.recv() => Ending::Everything,
+            Some(()) = self.stop_asked.recv() => {
+                self.is_stop_asked = true;
+                Ending::Everything
+            }
             Some(successor) = self.successor_asked.recv() => {
                 self.successor = Some(successor);
                 Ending::Replaced
             }
         }
+    }
+
+    /// Whether the stop has come through the API.
+    pub(crate) fn is_stop_asked(&self) -> bool {
+        self.is_stop_asked
     }
 
     pub(crate) fn has_successor(&self) -> bool {

@@ -15,7 +15,7 @@ use narun_node::shells::DiskError;
 use crate::open::{Parts, Running};
 use crate::serve::Api;
 use crate::signals::{Ending, Signals};
-use crate::{RunError, former, marker_file, service_manager};
+use crate::{RunError, former, last_snapshots, marker_file, service_manager};
 
 /// How long pending responses and the database get to finish when the node stops.
 pub(crate) const WIND_DOWN: Duration = Duration::from_secs(5);
@@ -81,7 +81,14 @@ pub(crate) async fn wait(
 ) -> Result<Stop, RunError> {
     tokio::select! {
         ended = &mut running.engine_loop => loop_ended(ended).map(Stop::Gone),
-        ending = signals.wait() => Ok(Stop::Requested(ending.on_this_host().await)),
+        ending = signals.wait() => {
+            let ending = ending.on_this_host().await;
+            if ending == Ending::Everything && !signals.is_stop_asked() {
+                service_manager::extend_timeout(last_snapshots::TAKEN_WITHIN + OTHER_STEPS_WITHIN);
+                last_snapshots::take(&running.node).await;
+            }
+            Ok(Stop::Requested(ending))
+        }
         displaced = transport.displaced() => Ok(Stop::Duplicate(displaced)),
         stopped = parts.agreement.ended() => Err(stopped.into()),
     }

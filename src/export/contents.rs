@@ -1,6 +1,7 @@
 //! Reads what an export contains from a node. Shell.
 
 use data_encoding::BASE64;
+use narun_client::wire::states::RevisionHealth;
 use zeroize::Zeroizing;
 
 use narun_client::wire::Hidden;
@@ -45,15 +46,22 @@ pub async fn catalog(client: &Client, without: &[String], with_states: bool) -> 
     })
 }
 
-/// Puts the running revision of each service in the place of a current one that has not replaced it.
+/// Puts the revision that runs, or that last ran, in the place of a current one that has not replaced it.
 pub async fn use_running_revisions(client: &Client, catalog: &mut Catalog) -> Result<(), Error> {
     for service in client.services().await?.iter().filter(|service| !service.revision.stopped) {
         let ready = || service.instances.iter().filter(|instance| instance.ready);
-        let Some(number) = ready().map(|it| it.revision).max().filter(|_| ready().all(|it| !it.current)) else {
+        if ready().any(|it| it.current) {
             continue;
+        }
+        let mut history = client.history(&service.service).await?.into_iter().filter(|it| !it.released);
+        let running = match ready().map(|it| it.revision).max() {
+            Some(number) => history.find(|it| it.revision == number),
+            // A restore would repeat the failed update, with nothing to return to.
+            None if service.revision.health == Some(RevisionHealth::Failed) => {
+                history.filter(|it| it.health == Some(RevisionHealth::Healthy)).max_by_key(|it| it.revision)
+            }
+            None => None,
         };
-        let running =
-            client.history(&service.service).await?.into_iter().find(|it| it.revision == number && !it.released);
         let exported = catalog.services.iter_mut().find(|it| it.name == service.service);
         let Some((exported, running)) = exported.zip(running) else { continue };
         (exported.spec, exported.images) = (running.spec, running.images);

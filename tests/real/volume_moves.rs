@@ -307,11 +307,20 @@ fn a_dropped_volume_keeps_its_data_while_the_instance_moves_away_and_back() {
 
 #[test]
 fn a_stop_takes_a_last_snapshot_for_the_failover() {
+    fails_over_with_all_writes(|node| drop(node.ok(&["stop"])));
+}
+
+#[test]
+fn ctrl_c_takes_a_last_snapshot_for_the_failover() {
+    fails_over_with_all_writes(|node| node.signal(libc::SIGINT));
+}
+
+fn fails_over_with_all_writes(stop: impl FnOnce(&Node)) {
     let cluster = Cluster::start(3);
     deploy(&cluster, "auto", "singleton: true\nfailover: {afterSeconds: 1}");
     let home = started(&cluster, 0, "auto", 1);
     fs::write(file(&cluster[home], "auto", "last"), "written after the first snapshot").unwrap();
-    cluster[home].ok(&["stop"]);
+    stop(&cluster[home]);
     let other = (home + 1) % 3;
     let new = started(&cluster, other, "auto", 2);
     assert_eq!(read(&cluster[new], "auto", "last"), "written after the first snapshot");

@@ -4,6 +4,7 @@
 //! volumes cannot be restored stays stopped, and its instances are held so that they do not start on empty ones.
 //! The command can be repeated.
 
+use narun_spec::ServiceSpec;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
@@ -68,6 +69,8 @@ pub(super) async fn back_up(
     };
     if let Some(backup) = &backup {
         warn_of_omissions(backup);
+        let snapshots = client.snapshots(None).await.unwrap_or_default();
+        snapshots.iter().filter(|it| backup.snapshots.contains(&it.id)).for_each(crate::snapshots::warn_of_omitted);
         match Configuration::list(client, name, &id, &[]).await {
             Ok(configuration) => configuration.warnings().for_each(note),
             Err(failure) => note(format!("warning: cannot list what the backup omits: {}", failure.message())),
@@ -176,9 +179,12 @@ impl Rebuild {
         }
 
         // A service that runs has data of its own, or an earlier attempt has completed it.
-        let running = client.services().await?.into_iter().filter(|service| !service.revision.stopped);
+        let mut running = client.services().await?;
+        running.retain(|service| !service.revision.stopped);
+        let specs: Vec<_> = running.iter().filter_map(|it| ServiceSpec::from_yaml(&it.revision.spec).ok()).collect();
+        keep_inputs(&mut changes, &specs);
         let catalog = package.catalog.clone();
-        let running = running.flat_map(|it| catalog.owner_for(&it.service).into_iter().chain([it.service]));
+        let running = running.into_iter().flat_map(|it| catalog.owner_for(&it.service).into_iter().chain([it.service]));
         let running: BTreeSet<String> = running.collect();
         keep_running(&mut changes, &catalog, &running);
         let (mut volumes, mut problems) = plan_volumes(&catalog, (label, backup), &stored, self.newest);
@@ -226,7 +232,13 @@ impl Rebuild {
                     match client.await_restore(&instance).await {
                         Ok(_) => {}
                         // It has volumes, or its own restore has failed and holds it.
-                        Err(ClientError::Refused(words)) if words.code == RefusalCode::Conflict.word() => {}
+                        Err(ClientError::Refused(words)) if words.code == RefusalCode::Conflict.word() => {
+                            if is_per_node(service) {
+                                note(format!(
+                                    "warning: `{instance}` would start empty on any node that lacks its volumes"
+                                ));
+                            }
+                        }
                         Err(ClientError::Refused(words)) => {
                             note(format!(
                                 "warning: `{instance}` is not held, and would start empty: {}",
@@ -334,6 +346,21 @@ fn keep_running(changes: &mut [Change], catalog: &Catalog, running: &BTreeSet<St
     }
 }
 
+/// Leaves the existing secrets and shared files of running services alone. They may have been rotated since the backup.
+fn keep_inputs(changes: &mut [Change], running: &[ServiceSpec]) {
+    for change in changes.iter_mut().filter(|change| ["changed", "unknown"].contains(&change.change)) {
+        let uses = |spec: &&ServiceSpec| match change.kind.as_str() {
+            "secret" => spec.secrets().into_iter().any(|name| name.as_str() == change.name),
+            "file" => spec.files().any(|name| name.as_str() == change.name),
+            _ => false,
+        };
+        if let Some(user) = running.iter().find(uses) {
+            let note = format!("`{}` is running with it; stop that to restore it", user.name);
+            (change.change, change.note, change.error) = ("unchanged", Some(note), None);
+        }
+    }
+}
+
 fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
@@ -357,6 +384,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_repeated_restore_keeps_the_secrets_of_running_services() {
+        let running =
+            ServiceSpec::from_yaml("{name: web, tag: v1, env: [{name: KEY, valueFromSecret: used}]}").unwrap();
+        let secret = |name: &str| Change { change: "unknown", ..Change::of("secret", name.to_owned(), String::new()) };
+        let mut changes = ["used", "other"].map(secret);
+        keep_inputs(&mut changes, &[running]);
+        assert_eq!(changes.map(|it| it.change), ["unchanged", "unknown"]);
+    }
 
     #[test]
     fn a_backup_has_its_outcome_after_the_next_one_has_started() {

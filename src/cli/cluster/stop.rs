@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGTERM to the node leaves its instances and its proxy running, unless the host is shutting down. For longer
 /// periods, also set --timeout.
 ///
-/// The command first takes a snapshot of each service on this node that has `failover`.
+/// A stop first takes a snapshot of each service on this node that has `failover`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun stop\n  narun stop --data-dir /srv/narun --timeout 1m")]
 pub(crate) struct Stop {}

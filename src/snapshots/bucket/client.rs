@@ -200,6 +200,9 @@ fn cause_of(error: &object_store::Error) -> (String, bool) {
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     // The first is the response for a truncated object, and the second is MinIO's for a damaged one.
     let is_explained = element("Code").is_some_and(|code| !["InvalidRange", "SlowDownRead"].contains(&code));
+    // A gateway in front of the bucket sends no error document.
+    let is_busy = ["429", "502", "503", "504"].iter().any(|status| text.contains(&format!("status code: {status}")));
+    let is_explained = is_explained || is_busy && element("Code").is_none();
     let cause = match (element("Message"), element("Code")) {
         (Some(message), Some(code)) => format!("{} ({})", one_line(message.trim_end_matches('.')), one_line(code)),
         (None, Some(code)) => one_line(code),

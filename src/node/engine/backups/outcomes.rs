@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_crdt::configuration::Item;
-use narun_crdt::roster::State;
-use narun_spec::RunMode;
+use narun_crdt::roster::{InstanceReport, State};
+use narun_spec::{Restart, RunMode};
 
 use crate::ClusterState;
 use crate::mutation::Mutation;
@@ -36,9 +36,12 @@ impl ClusterState {
 
     fn has_finished(&self, service: &Service) -> bool {
         let mut instances = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
+        // A failed run may have changed the data too.
+        let is_final = |it: &InstanceReport| it.ready || service.current.spec.supervision.restart == Restart::Never;
         instances.peek().is_some()
-            && instances
-                .all(|it| it.launch_hash == service.current.launch_hash && it.state() == State::Finished && it.ready)
+            && instances.all(|it| {
+                it.launch_hash == service.current.launch_hash && it.state() == State::Finished && is_final(it)
+            })
     }
 }
 

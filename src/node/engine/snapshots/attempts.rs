@@ -103,6 +103,8 @@ struct SnapshotRun {
     tried: BTreeSet<TargetName>,
     /// Whether a failed first pass can be repeated with another bucket.
     has_alternative: bool,
+    /// All of `before` and `after`, for such a repetition.
+    hooks: [VecDeque<Vec<String>>; 2],
     uploads: Uploads,
     /// The first failure.
     error: Option<String>,
@@ -259,6 +261,7 @@ impl Snapshots {
             busy_until: cluster.now.mono,
             tried: BTreeSet::new(),
             has_alternative: false,
+            hooks: [commands(|backup| &backup.before), commands(|backup| &backup.after)],
             uploads: Uploads::default(),
             error: None,
         };
@@ -357,7 +360,14 @@ impl Snapshots {
                 self.attempts.failing.extend(run.tried.iter().cloned());
                 begin_first_pass(cluster, &mut run, &self.attempts.failing, out);
             }
+            // A change that fills no pack is first written at the end.
+            (Event::Written(_, Err(_)), Stage::Finishing) if run.has_alternative => {
+                self.attempts.failing.extend(run.tried.iter().cloned());
+                [run.before, run.after] = run.hooks.clone();
+                run.enter(Stage::Before);
+            }
             (Event::Read(_, Err(error)) | Event::Written(_, Err(error)), _) => {
+                self.attempts.failing.extend(run.tried.iter().filter(|_| run.has_alternative).cloned());
                 fail(cluster, &mut run, &error.to_string(), out);
             }
             (Event::Read(..), Stage::FirstPass) => pause(cluster, &mut run, out),

@@ -77,8 +77,10 @@ fn serve(node: &mut Node, failing: &str, hanging: &str) -> Vec<String> {
                 Effect::Snapshots(Task::Open(id, _)) => read("read", id),
                 Effect::Snapshots(Task::Continue(id, Step::LastPass)) => read("reread", id),
                 Effect::Snapshots(Task::Continue(id, Step::Finish)) => {
-                    let content = content(vec![PACK]);
-                    ("finish".to_owned(), vec![Input::Snapshots(Event::Written(id, Ok(vec![content])))])
+                    let is_first = !steps.iter().any(|step| step == "finish");
+                    let error = error("finish").filter(|_| is_first);
+                    let written = error.map_or(Ok(vec![content(vec![PACK])]), |error| Err(error.into()));
+                    ("finish".to_owned(), vec![Input::Snapshots(Event::Written(id, written))])
                 }
                 Effect::Signal { run, .. } => {
                     ("stop".to_owned(), vec![ProcessEvent::Exited { run, ended: Default::default() }.into()])
@@ -441,6 +443,19 @@ fn snapshots_that_are_deleted_together_cause_one_pruning() {
         node.input(Input::Snapshots(Event::Forgotten("s3".parse().unwrap(), Ok(()))));
     }
     assert!(node.engine.cluster.snapshots.documents.is_empty());
+}
+
+#[test]
+fn a_bucket_that_refuses_the_last_pack_leaves_the_snapshot_to_the_next() {
+    let mut node = Node::founder();
+    for bucket in ["first", "second"] {
+        put(&mut node, bucket, bucket, false).unwrap();
+    }
+    let mut node = with_database(node, "{to: [first, second], before: [before], after: [after]}", "");
+    let id = order(&mut node);
+    let steps = serve(&mut node, "finish", "").join(" ");
+    assert_eq!(steps.matches("before read freeze reread thaw after finish").count(), 2, "{steps}");
+    assert_eq!(state(&node, id), State::Copying);
 }
 
 #[test]
