@@ -128,6 +128,9 @@ pub(crate) fn give(start: &Start<'_>, has_private_socket: bool) -> Result<Launch
 
 /// Whether the main process is a shell that runs the actual program as its child.
 fn starts_wrapper(plan: &LaunchPlan) -> bool {
+    if wrapper::is_inline_wrapper(&plan.binary.to_string_lossy(), &plan.args) {
+        return true;
+    }
     // In an image, the path is under the instance's control.
     if plan.root.is_some() || !plan.binary.is_file() {
         return false;

@@ -5,6 +5,18 @@ pub(crate) const LEN_MAX: u64 = 256 << 10;
 
 const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
+/// Programs that run their command as a child.
+const PARENTS: [&str; 3] = ["flock", "time", "timeout"];
+
+/// Whether a command line is a shell with a `-c` script that is a wrapper. Shells replace themselves with the program
+/// of a single command.
+pub(crate) fn is_inline_wrapper(program: &str, args: &[String]) -> bool {
+    let mut after = args.iter().skip_while(|arg| !arg.starts_with('-') || arg.starts_with("--") || !arg.ends_with('c'));
+    after
+        .nth(1)
+        .is_some_and(|script| script.trim().contains([';', '&', '|', '\n']) && is_wrapper(Some(program), script))
+}
+
 /// Whether a file is a shell script that neither replaces itself with a program nor uses `WATCHDOG_PID`. No process of
 /// such a script has a use for that variable. `interpreter` overrides the `#!` line.
 pub(crate) fn is_wrapper(interpreter: Option<&str>, script: &str) -> bool {
@@ -20,13 +32,16 @@ pub(crate) fn is_wrapper(interpreter: Option<&str>, script: &str) -> bool {
 fn executes(command: &str) -> bool {
     let is_redirection = |word: &str| word.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with(['<', '>']);
     let words = command.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
-    let mut words = words.skip_while(|word| *word != "exec").skip(1);
+    let mut words =
+        words.take_while(|word| !["echo", "printf", "#"].contains(word)).skip_while(|word| *word != "exec").skip(1);
     while let Some(word) = words.next() {
         if !is_redirection(word) {
-            return true;
+            return !PARENTS.contains(&word);
         }
-        if word.ends_with(['<', '>']) {
-            words.next();
+        let target = if word.ends_with(['<', '>']) { words.next().unwrap_or_default() } else { word };
+        // The rest is the command of a process substitution.
+        if target.contains(">(") {
+            return false;
         }
     }
     false
@@ -42,6 +57,9 @@ mod tests {
             "#!/bin/sh\ncd /srv\n./app",
             "#!/usr/bin/env bash\n# exec would skip the cleanup\n./app; rm pid",
             "#!/bin/sh -e\nexec > log 2>&1\n./app --exec-mode",
+            "#!/bin/bash\nexec > >(tee -a log) 2>&1\n./app",
+            "#!/bin/sh\necho starting without exec here\n./app",
+            "#!/bin/sh\nexec flock lock ./app",
         ] {
             assert!(is_wrapper(None, script), "{script}");
         }
@@ -55,6 +73,9 @@ mod tests {
         ] {
             assert!(!is_wrapper(None, script), "{script}");
         }
+        let is_inline = |program, script: &str| is_inline_wrapper(program, &["-ec".to_owned(), script.to_owned()]);
+        assert!(is_inline("/bin/sh", "./app; echo done") && !is_inline("/bin/sh", "cd /srv; exec ./app"));
+        assert!(!is_inline("/bin/sh", "./app") && !is_inline("python3", "start(); wait()"));
         assert!(is_wrapper(Some("bash"), "./app") && !is_wrapper(Some("python3"), "#!/bin/sh\nmain()"));
     }
 }
