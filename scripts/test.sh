@@ -64,6 +64,8 @@ long() {
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
     tests/chaos/run --minutes 30 --require-coverage
+    # The cluster of this seed starts on 0.13.0, and its first step is `narun upgrade`.
+    tests/chaos/run --seed 700004 --steps 1 --rate 40
     scripts/client-tests.sh
     for profile in release dist; do
         cargo build --locked --profile "$profile"

@@ -42,6 +42,7 @@ def parse_arguments() -> argparse.Namespace:
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--minutes", type=float, default=4, help="start no step after this time [default: 4]")
     length.add_argument("--steps", type=int, help="run this many steps instead, however long they take")
+    parser.add_argument("--rate", type=float, default=4, help="the visitors' requests per second [default: 4]")
     parser.add_argument(
         "--require-coverage",
         action="store_true",
@@ -61,6 +62,7 @@ class Run:
         seconds = 60 * arguments.minutes if arguments.steps is None else float("inf")
         self.deadline = time.time() + seconds
         self.coverage_deadline = time.time() + seconds * (OVERTIME_FACTOR if arguments.require_coverage else 1)
+        self.request_rate: float = arguments.rate
         self.programs = programs
         self.report = Report(arguments.logs)
         self.directory = Path(os.environ[isolation.DIRECTORY_VARIABLE])
@@ -105,7 +107,8 @@ class Run:
         evidence.chmod(0o777)
         binary = self.programs.unpack_release(self.directory) if plan.settings.starts_on_release else self.narun
         app = App(plan.settings, self.programs.postgres, self.empty_database, evidence)
-        return World(app, Cluster(directory, binary, Timeline()), self.narun, self.gateways, self.report.coverage)
+        cluster = Cluster(directory, binary, Timeline())
+        return World(app, cluster, self.narun, self.gateways, self.report.coverage, self.request_rate)
 
     def test_step(self, world: World, plan: Plan, number: int) -> bool:
         """Returns whether the cluster can take another step. Step 0 sets it up."""

@@ -16,7 +16,6 @@ from .cluster import Cluster
 from .hosts import INGRESS_PORT, Host
 from .system import repeat, spawn
 
-REQUEST_INTERVAL = 0.25
 # The kinds of requests take turns in this order.
 MIX = ("read", "write", "read", "write", "read", "write", "slow write")
 # More than a request waits for an instance, plus the slowest request.
@@ -69,7 +68,7 @@ def exchange(connection: http.client.HTTPConnection, path: str, body: str | None
 
 
 class Clients:
-    def __init__(self, cluster: Cluster, slow_seconds: int, stop: threading.Event) -> None:
+    def __init__(self, cluster: Cluster, slow_seconds: int, rate: float, stop: threading.Event) -> None:
         self.cluster = cluster
         self.slow_seconds = slow_seconds
         self.requests: list[Request] = []
@@ -81,7 +80,7 @@ class Clients:
         self._numbers = itertools.count()
         self._last_failure = 0.0
         repeat(self._check_all, HEALTH_INTERVAL, stop)
-        repeat(lambda: spawn(self._visit, next(self._numbers)), REQUEST_INTERVAL, stop)
+        repeat(lambda: spawn(self._visit, next(self._numbers)), 1 / rate, stop)
 
     def ingress_hosts(self) -> list[Host]:
         return [host for host in self.cluster.hosts if host.is_ingress]

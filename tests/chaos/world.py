@@ -78,7 +78,13 @@ class Expectation:
 
 class World:
     def __init__(
-        self, app: App, cluster: Cluster, narun_binary: Path, gateways: dict[str, Gateway], coverage: Counter[str]
+        self,
+        app: App,
+        cluster: Cluster,
+        narun_binary: Path,
+        gateways: dict[str, Gateway],
+        coverage: Counter[str],
+        request_rate: float,
     ) -> None:
         self.narun_binary = narun_binary
         self.app = app
@@ -89,7 +95,7 @@ class World:
         self.directory = cluster.directory
         self.timeline: Timeline = cluster.timeline
         self.stop = threading.Event()
-        self.clients = Clients(cluster, self.settings.slow_request_seconds, self.stop)
+        self.clients = Clients(cluster, self.settings.slow_request_seconds, request_rate, self.stop)
         self.monitor = Monitor(cluster, self.stop)
         self.webhook = Webhook()
         first = Revision(self.settings.replicas)
