@@ -115,7 +115,8 @@ pub(crate) async fn up(
     }
     let mut secrets = SentSecrets::compare(&state, &app, &asked.secrets, options.checkout).await?;
     secrets.include_kept(parts.iter().map(|part| &part.spec));
-    let (replaced, set_elsewhere) = (secrets.replaced(), secrets.set_elsewhere());
+    let specs: Vec<_> = parts.iter().map(|part| &part.spec).collect();
+    let (replaced, set_elsewhere) = (secrets.replaced(), secrets.set_elsewhere(&specs));
     let check = Up {
         parts,
         secrets: secrets.found.clone(),

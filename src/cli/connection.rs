@@ -123,7 +123,9 @@ impl Connection {
 
     /// Refuses a deletion if `--nats` names another host, and nothing selects a cluster in its place.
     pub(crate) fn check_broker(&self) -> Result<(), Failure> {
-        let hosts = self.nats.iter().flat_map(|it| it.split(',')).filter_map(|it| url::Url::parse(it).ok());
+        let without_scheme =
+            self.nats.iter().flat_map(|it| it.split(',')).filter_map(|it| it.trim().rsplit("://").next());
+        let hosts = without_scheme.filter_map(|it| url::Url::parse(&format!("nats://{it}")).ok());
         let is_selected = self.api.is_some() || self.context.is_some() || from_env("NARUN_API").is_some();
         match hosts.filter_map(|url| url.host_str().map(str::to_owned)).find(|host| !is_loopback(host)) {
             Some(host) if !is_selected && !self.names_data_dir() => Err(Failure::usage(format!(

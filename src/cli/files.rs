@@ -119,7 +119,10 @@ impl Files {
                 output.answer(&files, || text(&files))
             }
             Self::Get(get) => get.run(&client, output).await,
-            Self::Delete(delete) => delete.run(&client, output).await,
+            Self::Delete(delete) => {
+                connection.check_broker()?;
+                delete.run(&client, output).await
+            }
         }
     }
 }

@@ -94,8 +94,10 @@ impl Checkout {
     }
 
     /// Whether the URL has a password, or a token in the place of the user.
-    fn has_login(&self) -> bool {
-        self.repository.starts_with("http") && self.without_login() != self.repository
+    pub(crate) fn has_login(&self) -> bool {
+        let authority = self.repository.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+        let login = authority.and_then(|it| it.rsplit_once('@')).map(|(login, _)| login);
+        login.is_some_and(|login| login.contains(':') || self.repository.starts_with("http"))
     }
 }
 

@@ -54,12 +54,14 @@ pub(crate) fn each(
 pub fn looks_secret(name: &str, value: &str) -> bool {
     const ENDINGS: [&str; 8] =
         ["PASSWORD", "PASSWD", "PASSPHRASE", "SECRET", "TOKEN", "APIKEY", "CREDENTIALS", "KEY_BASE"];
-    const LAST_WORDS: [&str; 5] = ["KEY", "PASS", "PWD", "SALT", "DSN"];
-    let name = name.to_ascii_uppercase();
+    const LAST_WORDS: [&str; 6] = ["KEY", "PASS", "PW", "PWD", "SALT", "DSN"];
+    // Keys that are rotated are often numbered.
+    let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_').to_ascii_uppercase();
     let last = name.rsplit(['_', '.', '-']).next().unwrap_or_default();
     let is_named_so = ENDINGS.iter().any(|ending| name.ends_with(ending)) || LAST_WORDS.contains(&last);
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
-    let has_password = authority.and_then(|text| text.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'));
+    let has_password = authority.and_then(|text| text.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'))
+        || value.split([';', ' ', '&', '?']).any(|it| it.to_ascii_lowercase().starts_with("password="));
     !value.is_empty() && (is_named_so && !name.contains("PUBLIC") || has_password || value.contains("PRIVATE KEY-----"))
 }
 

@@ -224,15 +224,19 @@ pub(crate) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
         let prefix = ["_HOST", "_PORT", "_ADDRESS"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
         known.iter().any(|(known, _)| Some(known.as_str()) == prefix)
     };
-    let args = spec.args.iter().enumerate().map(|(at, text)| (format!("args[{at}]"), text));
-    let env = spec.env.iter().enumerate().map(|(at, variable)| (format!("env[{at}].value"), &variable.value));
-    args.chain(env).find_map(|(path, text)| {
+    let args = spec.args.iter().enumerate().map(|(at, text)| (format!("args[{at}]"), String::new(), text));
+    let env = spec.env.iter().enumerate();
+    let env = env.map(|(at, it)| (format!("env[{at}].value"), format!("`{}` of `{}` ", it.name, spec.name), &it.value));
+    args.chain(env).find_map(|(path, what, text)| {
         let starts = text.match_indices("${").map(|(at, _)| at).filter(|at| !text[..*at].ends_with('$'));
         let mut names = starts.filter_map(|at| Some(text[at + 2..].split_once('}')?.0));
         let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let name = names.find(|name| name.starts_with(VARIABLE_PREFIX) && is_plain(name) && !is_known(name))?;
         let expected = "a service in `connect`, followed by `_HOST`, `_PORT` or `_ADDRESS`";
-        Some(Mistake::new(path, format!("refers to `{}`, which is not set; expected {expected}", shortened(name))))
+        Some(Mistake::new(
+            path,
+            format!("{what}refers to `{}`, which is not set; expected {expected}", shortened(name)),
+        ))
     })
 }
 

@@ -303,7 +303,7 @@ impl Step {
         let patterns = self.recipe.artifacts.iter().map(|pattern| filled(pattern, &names));
         let patterns: Vec<String> = patterns.collect::<Result<_, _>>()?;
         let found = Selection::with(Path::new("."), &patterns, self.recipe.omits_hidden)?;
-        found.losses().iter().for_each(|loss| warn(loss));
+        found.surprises(&patterns).iter().for_each(|text| warn(text));
         // In a local run, the files are already where the next step expects them.
         if !found.files.is_empty() && self.context.run != LOCAL_RUN {
             let packed = archive::pack(&found, &self.root.join(places::ARCHIVE), ARCHIVE_LEN_MAX);

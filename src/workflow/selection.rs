@@ -1,7 +1,7 @@
 //! Finds the files that the patterns of `artifacts` and `cache` select. Shell.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -64,8 +64,8 @@ impl Selection {
         self.files.values().filter(|file| file.is_file()).map(|file| file.len().min(file.blocks() * 512)).sum()
     }
 
-    /// Describes what a step that receives these files as artifacts will not get.
-    pub(crate) fn losses(&self) -> Vec<String> {
+    /// Describes what a step that receives these files as artifacts will not get, or gets although no pattern has `named` it.
+    pub(crate) fn surprises(&self, named: &[String]) -> Vec<String> {
         let such = |test: &dyn Fn(&Path, &Metadata) -> bool| -> Vec<&Path> {
             self.files.iter().filter(|(path, file)| test(path, file)).map(|(path, _)| path.as_path()).collect()
         };
@@ -80,7 +80,13 @@ impl Selection {
                 such(&|_, file| file.is_file() && file.mode() & SET_ID != 0),
             ),
         ];
-        let losses = losses.into_iter().filter(|(_, paths)| !paths.is_empty());
+        let is_private = |name: &OsStr| name == ".git" || name.as_encoded_bytes().starts_with(b".env");
+        let private =
+            such(&|path, _| path.file_name().is_some_and(is_private) && !named.iter().any(|it| path.ends_with(it)));
+        let losses = losses
+            .into_iter()
+            .chain([("`artifacts` includes files that may be private:", private)])
+            .filter(|(_, paths)| !paths.is_empty());
         losses.map(|(what, paths)| format!("{what} {}", listed(&paths))).collect()
     }
 
@@ -240,11 +246,11 @@ pub(crate) mod tests {
     fn hidden_files_are_selected_by_a_final_double_star_and_otherwise_reported() {
         let dir = made_by(r#"mkdir site; touch site/.htaccess "site/$(printf 'caf\351')""#);
         assert_eq!(names(dir.path(), "site/**"), "site/.htaccess site/caf\u{fffd}");
-        assert!(select(dir.path(), "site/*").losses()[0].ends_with("omits `site/.htaccess`"));
+        assert!(select(dir.path(), "site/*").surprises(&[])[0].ends_with("omits `site/.htaccess`"));
         let as_in_0_12 = Selection::with(dir.path(), &["site/**".to_owned()], true).unwrap();
-        assert!(as_in_0_12.files.len() == 1 && as_in_0_12.losses()[0].ends_with("omits `site/.htaccess`"));
+        assert!(as_in_0_12.files.len() == 1 && as_in_0_12.surprises(&[])[0].ends_with("omits `site/.htaccess`"));
         for patterns in ["site/**", "site/*,site/.htaccess", "site"] {
-            assert_eq!(select(dir.path(), patterns).losses(), [""; 0], "{patterns}");
+            assert_eq!(select(dir.path(), patterns).surprises(&[]), [""; 0], "{patterns}");
         }
     }
 
@@ -255,10 +261,10 @@ pub(crate) mod tests {
              ln -s $PWD/real out/near; ln -s /bin/sh out/far; mkfifo out/pipe; touch out/su; chmod 4755 out/su",
         );
         assert_eq!(names(dir.path(), "result,loop"), "loop real/bin result via");
-        assert_eq!(select(dir.path(), "result").losses(), [""; 0]);
+        assert_eq!(select(dir.path(), "result").surprises(&[]), [""; 0]);
         let out = select(dir.path(), "out");
         assert_eq!(out.target(Path::new("out/near")).unwrap(), Path::new("../real"));
-        let losses = out.losses();
+        let losses = out.surprises(&[]);
         let ends = ["links `out/far`, `out/near`", "files `out/pipe`", "bits of `out/su`"];
         assert!(losses.len() == 3 && losses.iter().zip(ends).all(|(loss, end)| loss.ends_with(end)), "{losses:?}");
     }

@@ -115,6 +115,32 @@ fn a_procfile_works_as_it_is() {
     assert!(!info.to_string().contains("a secret value"));
 }
 
+#[test]
+fn another_checkout_of_a_procfile_does_not_silently_lose_variables() {
+    let cluster = Cluster::start(1);
+    let checkout = |place: &str, env: Option<&str>| {
+        env.map(|env| cluster.file(&format!("{place}/blog/.env"), env));
+        cluster.file(&format!("{place}/blog/Procfile"), "worker: exec sleep 600\n")
+    };
+    let node = &cluster[0];
+    node.ok(&["up", &checkout("first", Some("KEY=production\n"))]);
+    node.ok(&["down", "blog", "-y"]);
+    node.ok(&["up", &checkout("fresh", None)]);
+    assert_eq!(variable(node, "blog-worker", "KEY"), "production");
+    let warnings = node.run(&["up", &checkout("local", Some("DEBUG=1\n"))]).stderr;
+    assert!(warnings.lines().any(|line| line.starts_with("warning") && line.contains("`blog.KEY`")), "{warnings}");
+}
+
+#[test]
+fn a_mounted_file_of_variables_is_delivered_as_a_secret() {
+    let cluster = Cluster::start(1);
+    cluster.file("shop/prod.env", "KEY=production\n");
+    let app = "name: shop\nservices: {web: {source: none, command: /bin/sleep, args: ['600'], files: [prod.env]}}";
+    cluster[0].ok(&["up", &cluster.file("shop/narun.yaml", app)]);
+    assert_eq!(cluster[0].json(&["files", "list"]), serde_json::json!([]));
+    assert_eq!(cluster[0].ok(&["exec", "shop-web-0", "--", "wc", "-c", "prod.env"]), "15 prod.env\n");
+}
+
 /// The value of a variable in the first instance of a service, read with spaces so that it is not redacted.
 fn variable(node: &Node, service: &str, name: &str) -> String {
     let line = format!("printenv {name} | sed 's/./& /g'");
@@ -157,7 +183,7 @@ services:
     let answer = node.run(&["up", &file]);
     assert!(!answer.stderr.contains("building") && built().starts_with("one 8 0 "), "{}", answer.stderr);
     node.ok(&["secret", "set", "shop.KEY", "rotated-key"]);
-    assert!(node.run(&["up", &file]).stderr.contains("warning: this replaces values"));
+    assert!(node.run(&["up", &file]).stderr.contains("warning: this replaces or removes values"));
 
     fs::remove_file(Path::new(&file).with_file_name(".env")).unwrap();
     assert_eq!(node.json(&["up", &file])["changed"], false);

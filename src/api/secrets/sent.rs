@@ -119,13 +119,20 @@ impl<'a> SentSecrets<'a> {
         self.found.iter().filter(|(_, sent)| **sent != Sent::Current).map(|(name, _)| name.to_string()).collect()
     }
 
-    /// Those of them whose value has come from another place.
-    pub(crate) fn set_elsewhere(&self) -> Vec<String> {
+    /// The secrets whose value has come from another place, and that get another value or that `specs` no longer use.
+    pub(crate) fn set_elsewhere(&self, specs: &[&ServiceSpec]) -> Vec<String> {
         let view = self.state.node.view();
         let is_foreign =
             |name| known(&view, name).is_some_and(|it| it.checkout.is_none() || it.checkout != self.checkout);
-        let replaced = self.found.iter().filter(|(name, sent)| **sent != Sent::Current && is_foreign(*name));
-        replaced.map(|(name, _)| name.to_string()).collect()
+        let replaced = self.found.iter().filter(|(_, sent)| **sent != Sent::Current).map(|(name, _)| name);
+        let deployed = specs.iter().filter_map(|spec| view.service(spec.name.as_str()));
+        let dropped = deployed.flat_map(|service| service.current.spec.secrets()).filter(|name| {
+            is_secret_of(self.app, name)
+                && !self.found.contains_key(*name)
+                && !specs.iter().any(|it| it.uses_secret(name))
+        });
+        let foreign: BTreeSet<&SecretName> = replaced.chain(dropped).filter(|name| is_foreign(*name)).collect();
+        foreign.into_iter().map(ToString::to_string).collect()
     }
 
     /// Stages the new values. It lets `parts` use the secrets, and the parts that a rollback could bring back.

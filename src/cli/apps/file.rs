@@ -186,17 +186,21 @@ impl AppFile {
         others.chain(own).flat_map(|path| with_target(&path)).collect()
     }
 
-    /// What releases and mounts leave out. A release also lacks this file, so that a change of one part's settings does
+    /// What releases and mounts leave out. A release also lacks this file and its variants, so that a change of one part's settings does
     /// not restart the others.
     pub(super) fn exclusions(&self) -> (Exclusions, Exclusions) {
         let files = self.secret_files();
-        let of_releases =
-            Exclusions { files: files.iter().cloned().chain(with_target(&self.path)).collect(), project: None };
+        let is_variant = |path: &PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with("narun."));
+        let variants = self.folder.canonicalize().into_iter().flat_map(|it| yaml_files(&it, 0)).filter(is_variant);
+        let of_releases = files.iter().cloned().chain(with_target(&self.path)).chain(variants);
+        let of_releases = Exclusions { files: of_releases.collect(), project: None };
         (of_releases, Exclusions { files, project: self.folder.canonicalize().ok() })
     }
 
     /// A path that the file contains.
     pub(super) fn resolve(&self, path: &str) -> PathBuf {
+        let relative = path.trim_start_matches("./");
+        let path = if relative.is_empty() || relative.starts_with(['/', '~']) { path } else { relative };
         self.folder.join(home::expanded(path.into()))
     }
 }

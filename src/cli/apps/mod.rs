@@ -20,6 +20,9 @@ mod text;
 pub(crate) mod up;
 mod wait;
 
+use narun_client::wire::impact::Consequence;
+use narun_client::wire::states::{ConsequenceKind, Fate};
+use narun_spec::ServiceSpec;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
@@ -207,8 +210,25 @@ async fn confirm_removal(client: &Client, checked: &AppRevised, yes: bool) -> Re
     // A part whose volumes were all renamed loses nothing.
     let removed = checked.parts.iter().filter(|part| part.change == PartChange::Removed && !part.replaces);
     let removed: Vec<String> = removed.map(|part| part.service.clone()).collect();
+    // The node describes a deletion alone, but the parts that stay may take over its routes and its callers.
+    let specs: Vec<_> = report::specs(checked).collect();
+    let routes = || specs.iter().flat_map(|spec| &spec.traffic.routes);
     for service in &removed {
-        impact::announce(client, &ImpactWanted::new(Operation::DeleteService, service)).await?;
+        let is_reconnected = |caller: &str| {
+            specs.iter().any(|it| {
+                it.name.as_str() == caller && it.traffic.connect.iter().all(|to| to.service.as_str() != service)
+            })
+        };
+        let had_routes =
+            client.service(service).await.ok().and_then(|it| ServiceSpec::from_yaml(&it.revision.spec).ok());
+        let keeps_hosts =
+            had_routes.is_some_and(|it| it.traffic.routes.iter().all(|old| routes().any(|new| new.host == old.host)));
+        let adjust = |consequences: &mut Vec<Consequence>| {
+            let is_void =
+                |it: &Consequence| if it.subject == *service { keeps_hosts } else { is_reconnected(&it.subject) };
+            consequences.retain(|it| it.fate != Fate::Stops || it.kind != ConsequenceKind::Service || !is_void(it));
+        };
+        impact::announce_with(client, &ImpactWanted::new(Operation::DeleteService, service), adjust).await?;
     }
     let question = format!("Delete {} from the app `{}`?", text::quoted(&removed), checked.app);
     match removed.is_empty() || confirmed(&question, yes)? {

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use narun_client::wire::apps::{App, AppRevised};
 use narun_client::wire::states::{AppOutcome, RevisionStatus};
-use narun_client::wire::{Hidden, Revision};
+use narun_client::wire::{Hidden, Revision, Secret};
 use narun_client::{Client, ClientError};
 use narun_core::ids::{BlobHash, SecretName};
-use narun_core::secret_value::SecretValue;
+use narun_core::secret_value::{SecretValue, VALUE_LEN_MAX};
 use narun_spec::{ServiceSpec, Source};
 
 use super::file::AppFile;
@@ -17,6 +17,7 @@ use crate::console::confirm::confirmed_on_terminal;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::deploy::path_and_target;
+use crate::deploy::selection::is_env_file;
 
 /// The cause of a revision that `narun up` has written.
 const UP: &str = "up";
@@ -26,13 +27,14 @@ const MOUNT_MODE: u32 = 0o444;
 
 /// Completes an app whose secrets are not all in its folder, and checks the names that refer to them.
 pub(super) async fn complete(client: &Client, file: &mut AppFile) -> Result<(), Failure> {
-    if file.keeps_secrets {
-        keep_stored(client, file).await?;
-    }
-    // A Procfile has no other way to name a secret. One that `up` has stored is restricted to the parts.
+    let is_restored = file.keeps_secrets && !keep_stored(client, file).await?;
+    // A Procfile has no other way to name a secret. One that `up` has stored is restricted to the parts, and outlasts
+    // `narun down`.
     if file.is_procfile {
-        let unrestricted = client.secrets().await.into_iter().flatten().filter(|secret| secret.services.is_empty());
-        unrestricted.filter_map(|it| SecretName::new(&it.name).ok()).for_each(|name| file.app.add_secret(&name));
+        let stored = client.secrets().await.into_iter().flatten();
+        let given = stored.filter(|secret| secret.services.is_empty() || is_restored && is_for_all(secret, file));
+        let given: Vec<SecretName> = given.filter_map(|it| SecretName::new(&it.name).ok()).collect();
+        given.iter().for_each(|name| file.app.add_secret(name));
     }
     file.check_variables()?;
     for (part, variable, name) in file.app.unknown_references() {
@@ -43,7 +45,12 @@ pub(super) async fn complete(client: &Client, file: &mut AppFile) -> Result<(), 
     mount_as_secrets(file)
 }
 
-async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure> {
+fn is_for_all(secret: &Secret, file: &AppFile) -> bool {
+    file.app.parts.iter().all(|part| secret.services.iter().any(|it| it == part.spec.name.as_str()))
+}
+
+/// Returns whether the app is deployed.
+async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<bool, Failure> {
     let (name, path) = (file.app.name.to_string(), file.app.secrets_file.clone());
     let unavailable = |why: String| match &path {
         Some(path) => Err(Failure::failed(format!("the app has no values from `{path}`, and {why}"))
@@ -51,7 +58,9 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
         None => Ok(()),
     };
     let app = match client.app(&name).await {
-        Err(error) if error.is_not_found() => return unavailable(format!("`{name}` has not been deployed with it")),
+        Err(error) if error.is_not_found() => {
+            return unavailable(format!("`{name}` has not been deployed with it")).map(|()| false);
+        }
         app => app?,
     };
     let (mut deployed, last_up) = (BTreeMap::new(), LastUp::read(client, &app).await.unwrap_or_default());
@@ -59,7 +68,7 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
         let history = match client.history(&part.service).await {
             Err(ClientError::Refused(words)) => {
                 note(format!("warning: cannot find out which secrets `{}` has, so it would lose them", part.service));
-                return unavailable(words.message);
+                return unavailable(words.message).map(|()| true);
             }
             history => history?,
         };
@@ -76,7 +85,7 @@ async fn keep_stored(client: &Client, file: &mut AppFile) -> Result<(), Failure>
             note(format!("note: they include any that the unfinished revision {} brings", app.revision.revision));
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// The last healthy `up` before a rollback. The next code needs the variables that it had.
@@ -114,7 +123,13 @@ impl LastUp {
     }
 }
 
-/// Delivers the files that are declared as secret and named in `files` as secrets, so that they are encrypted.
+/// Whether a file looks like one of variables, and a secret can hold it.
+fn is_small_env_file(path: &Path) -> bool {
+    let is_small = path.metadata().is_ok_and(|it| it.is_file() && it.len() <= VALUE_LEN_MAX as u64);
+    is_env_file(path) && is_small && std::fs::read_to_string(path).is_ok()
+}
+
+/// Delivers the files that are named in `files` and hold secrets as secrets, so that they are encrypted.
 fn mount_as_secrets(file: &mut AppFile) -> Result<(), Failure> {
     let (secret_files, own) = (file.secret_files(), file.app.secrets_file.as_deref().map(|path| file.resolve(path)));
     let mut parts = std::mem::take(&mut file.app.parts);
@@ -124,7 +139,8 @@ fn mount_as_secrets(file: &mut AppFile) -> Result<(), Failure> {
             let resolved = file.resolve(given).display().to_string();
             let (path, target) = path_and_target(&resolved);
             let is_kept = file.keeps_secrets && own.as_deref() == Some(Path::new(path));
-            if !is_kept && !Path::new(path).canonicalize().is_ok_and(|path| secret_files.contains(&path)) {
+            let is_declared = Path::new(path).canonicalize().is_ok_and(|path| secret_files.contains(&path));
+            if !is_kept && !is_declared && !is_small_env_file(Path::new(path)) {
                 part.files.push(local);
                 continue;
             }
@@ -170,14 +186,16 @@ pub(super) fn checkout(file: &AppFile) -> String {
     BlobHash::of(&[host.as_encoded_bytes(), folder.as_os_str().as_encoded_bytes()].join(&0)).short().to_string()
 }
 
-/// Warns of the values that would replace those from another place, and asks on a terminal.
+/// Warns of the values that would replace or remove those from another place, and asks on a terminal.
 pub(super) fn confirm_replacement(checked: &AppRevised, yes: bool) -> Result<(), Failure> {
     if checked.set_elsewhere.is_empty() {
         return Ok(());
     }
     let names = quoted(&checked.set_elsewhere);
-    note(format!("warning: this replaces values that were set in the cluster or from another checkout: {names}"));
-    match confirmed_on_terminal("Replace them?", yes)? {
+    note(format!(
+        "warning: this replaces or removes values that were set in the cluster or from another checkout: {names}"
+    ));
+    match confirmed_on_terminal("Continue?", yes)? {
         true => Ok(()),
         false => Err(Failure::failed("nothing was changed").hint("`--keep-secrets` deploys with the stored values")),
     }

@@ -439,7 +439,7 @@ fn announce(ready: &Ready) {
             note("created a new cluster; `narun ticket create` lets another host join it");
         }
         Origin::Founded(ticket) => {
-            note("created a new cluster; to join it from another host, run:");
+            note("created a new cluster; within an hour, up to ten hosts can join it with:");
             let mut output = crate::console::output::Output::standard();
             // Ignore write errors: `narun ticket create` can make another ticket.
             let _ = output.bytes(format!("narun join {ticket}\n")).and_then(|()| output.flush());

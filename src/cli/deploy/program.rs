@@ -31,7 +31,7 @@ pub(crate) struct Program {
     built: BTreeMap<BuildKey, BTreeMap<String, ImageRef>>,
 }
 
-type BuildKey = (String, Privileges, Vec<String>, Option<Vec<String>>);
+type BuildKey = (String, Privileges, Vec<String>, Option<Vec<String>>, Vec<(String, String)>);
 
 impl Program {
     /// Whether these paths name a folder.
@@ -147,9 +147,21 @@ impl Program {
             spec.privileges(),
             pulled.iter().map(|image| image.hash.clone()).collect(),
             spec.release.build_secrets.clone(),
+            spec.build_variables()
+                .filter(|it| is_embedded(&it.name, command))
+                .map(|it| (it.name.clone(), it.value.clone()))
+                .collect(),
         );
         build(client, spec, (folder.image(), pulled), inputs, self.built.entry(key).or_default()).await
     }
+}
+
+/// Whether a build probably uses a variable, so that parts with different values cannot share its result. Front-end
+/// tools embed the variables with these names.
+fn is_embedded(variable: &str, command: &str) -> bool {
+    command.contains(variable)
+        || variable.contains("PUBLIC_")
+        || ["VITE_", "REACT_APP_", "VUE_APP_", "GATSBY_"].iter().any(|prefix| variable.starts_with(prefix))
 }
 
 fn current_images(history: &[Revision]) -> &[ImageRef] {

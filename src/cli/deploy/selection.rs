@@ -1,9 +1,10 @@
 //! Decides which entries of a directory are uploaded, as a release or as a shared file. Shell.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -19,6 +20,9 @@ const IGNORE_LEN_MAX: u64 = 1 << 20;
 
 /// How many paths a note names.
 const NAMED_MAX: usize = 8;
+
+/// How many components the path of a project's own key or dump has at most.
+const OWN_DEPTH_MAX: usize = 2;
 
 /// What an app adds to the rules of the directories that it uploads.
 #[derive(Clone, Debug, Default)]
@@ -106,17 +110,43 @@ impl<'a> Selection<'a> {
         tell("note: left out", &self.data_dirs, "the data directory of a node is never uploaded");
     }
 
-    /// The uploaded files that seem to hold credentials: git ignores them, and only their owner may read them or they
-    /// look like files of variables.
+    /// The uploaded files that seem to hold credentials: git ignores them, and other users of this host cannot read them
+    /// or their names suggest it.
     pub(crate) fn private<'f>(&self, files: impl Iterator<Item = (&'f Path, u32)>) -> BTreeSet<PathBuf> {
-        let files: Vec<(&Path, bool)> = files.map(|(path, mode)| (path, mode & 0o044 == 0)).collect();
-        // With a umask of 077, the mode says nothing.
+        let mut folders = BTreeMap::new();
+        let mut is_closed = |folder: &'f Path| {
+            let lacks_access = || self.folder.join(folder).metadata().is_ok_and(|it| it.mode() & 0o001 == 0);
+            !folder.as_os_str().is_empty() && *folders.entry(folder).or_insert_with(lacks_access)
+        };
+        let closed =
+            |(path, mode): (&'f Path, u32)| (path, mode & 0o004 == 0 || path.ancestors().skip(1).any(&mut is_closed));
+        let files: Vec<(&Path, bool)> = files.map(closed).collect();
+        // With a umask of 077 or 027, the mode says nothing, and only the name is left.
         let modes_count = files.len() <= NAMED_MAX || 2 * files.iter().filter(|(_, it)| *it).count() < files.len();
-        let is_closed = |(_, is_closed): &&(&Path, bool)| *is_closed && modes_count;
-        let suspects = files.iter().filter(|file| is_closed(file) || is_env_file(file.0)).map(|(path, _)| *path);
+        let is_closed = |(path, is_closed): &&(&Path, bool)| *is_closed && (modes_count || is_key_file(path));
+        // Packages bring certificates and schemas of their own.
+        let is_own = |path: &Path| path.components().count() <= OWN_DEPTH_MAX;
+        let is_named_so = |path: &Path| is_env_file(path) || is_own(path) && (is_key_file(path) || is_dump(path));
+        let suspects = files.iter().filter(|file| is_closed(file) || is_named_so(file.0)).map(|(path, _)| *path);
         ignored_by_git(&self.folder, &suspects.collect::<Vec<_>>())
             .unwrap_or_else(|| files.iter().filter(is_closed).map(|(path, _)| path.to_path_buf()).collect())
     }
+}
+
+/// Whether a file is named like a copy of a database.
+fn is_dump(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let extension = name.trim_end_matches(".gz").rsplit_once('.').map(|(_, extension)| extension);
+    extension.is_some_and(|it| ["sql", "dump", "sqlite", "sqlite3", "db"].contains(&it))
+}
+
+/// Whether a file is named like a key or a store of credentials.
+fn is_key_file(path: &Path) -> bool {
+    const EXTENSIONS: [&str; 6] = ["key", "pem", "p12", "pfx", "jks", "keystore"];
+    const NAMES: [&str; 8] =
+        ["id_rsa", "id_ed25519", "credentials", "credentials.json", "env.production", ".netrc", ".npmrc", ".pgpass"];
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    name.rsplit_once('.').is_some_and(|(_, extension)| EXTENSIONS.contains(&extension)) || NAMES.contains(&&*name)
 }
 
 /// Whether a file is named like `.env`, `.env.local` or `production.env`.
@@ -158,5 +188,26 @@ pub(super) fn tell<'a>(what: &str, paths: impl IntoIterator<Item = &'a PathBuf>,
     names.extend(Some(paths.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
     if !names.is_empty() {
         note(format!("{what} {}; {why}", one_line(&names.join(", "))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_private_by_its_mode_by_its_directory_or_under_a_strict_umask_by_its_name() {
+        let (folder, exclusions) = (tempfile::tempdir().unwrap(), Exclusions::default());
+        std::fs::create_dir(folder.path().join("closed")).unwrap();
+        std::fs::set_permissions(folder.path().join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
+        let selection = Selection::of(folder.path(), &exclusions).unwrap();
+        let private =
+            |files: &[(&str, u32)]| selection.private(files.iter().map(|(path, mode)| (Path::new(path), *mode)));
+        let found = private(&[("group", 0o640), ("closed/file", 0o644), ("public", 0o644)]);
+        assert_eq!(found, ["closed/file".into(), "group".into()].into());
+        let strict = [[("code.rb", 0o600); 9].as_slice(), &[("config/master.key", 0o600)]].concat();
+        assert_eq!(private(&strict), ["config/master.key".into()].into());
     }
 }

@@ -343,6 +343,7 @@ impl Engine {
             let hint = match one.state {
                 InstanceState::Stopped => "`narun node info` shows the node's labels and whether it is drained",
                 InstanceState::Finished => "it is not retried until `service start`, `service restart` or a new deploy",
+                _ if matches!(reason, Reason::PreDeployFailed { .. }) => "see `narun logs` for details",
                 _ => "narun retries automatically; see `narun logs` for details",
             };
             let text = match one.state {

@@ -2,6 +2,7 @@
 
 use super::expression::{Expression, in_text};
 use super::graph::{Link, steps_before};
+use super::recipe::Checkout;
 use super::{Approval, Kind, Step, Work, Workflow};
 use crate::variables::empty_warning;
 
@@ -35,6 +36,13 @@ impl Workflow {
                     step.name
                 )
             }));
+            let is_literal = |it: &Checkout| it.has_login() && !it.repository.contains("${");
+            if recipe.iter().flat_map(|recipe| &recipe.checkout).any(is_literal) {
+                warnings.push(format!(
+                    "the `checkout` of step `{}` has a login in its URL, which every token can read; use a secret instead",
+                    step.name
+                ));
+            }
             let checked_out =
                 recipe.iter().flat_map(|recipe| &recipe.checkout).flat_map(|it| [&it.repository, &it.reference]);
             warnings.extend(self.free_input_in(checked_out).map(|input| {

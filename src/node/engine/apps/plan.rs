@@ -203,7 +203,12 @@ impl Editor<'_> {
             part.replaces |= part.change == PartChange::Removed && volumes.is_succeeded(&part.service);
             part.notes.extend(self.cluster().volume_notes(&plan, &volumes, &part.service));
             let removed = self.cluster().services.get(&part.service).filter(|_| part.change == PartChange::Removed);
-            let why = removed.filter(|_| !part.replaces).and_then(|it| self.cluster().why_removed_at_once(&plan, it));
+            let why = removed.and_then(|it| match part.replaces {
+                true => {
+                    (!it.current.spec.traffic.routes.is_empty()).then(|| "another part takes its volumes".to_owned())
+                }
+                false => self.cluster().why_removed_at_once(&plan, it),
+            });
             part.notes
                 .extend(why.map(|why| format!("`{}` stops before the new revision is healthy: {why}", part.service)));
         }

@@ -147,6 +147,7 @@ impl ClusterState {
         notes.extend(self.place_at_paths(up, &mut spec));
         let files = self.check_part(up, new, &mut spec)?;
         notes.extend(path_note(known, &spec, &new.images));
+        notes.extend(crate::volumes::replicas_note(known, &spec));
         notes.extend(self.why_stops_first(&spec));
         notes.extend(self.ingress_note(&spec));
         notes.extend(crate::runs::overlap_note(&spec));

@@ -143,6 +143,13 @@ fn a_replacement_starts_empty_only_on_request() {
 }
 
 #[test]
+fn a_part_that_changes_its_key_and_its_volume_at_once_looks_like_a_rename() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    assert!(hint(hosts.up("services: {pg: {volumes: [{path: pgdata, name: pgdata}]}}")).contains("renamedFrom"));
+}
+
+#[test]
 fn the_former_key_of_a_part_can_name_a_new_one_but_that_of_a_volume_cannot() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data")).unwrap();

@@ -95,7 +95,7 @@ impl ClusterState {
         let mut consequences = vec![Consequence::new(Fate::Kept, kind, name, text)];
         let what = match app.is_some() && outlives_part(&service.current.spec) {
             true => "stays; only after `down --volumes` or `service delete` is it deleted, a day later",
-            false => "is deleted after a day, unless the service is restored or keeps its data",
+            false => "stays for only a day and is then deleted, unless the service is restored or keeps its data",
         };
         consequences
             .extend(self.volumes_of(service).map(|(node, held)| self.of_volume(Fate::Kept, (node, held), what)));

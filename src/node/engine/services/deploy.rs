@@ -113,6 +113,7 @@ impl ClusterState {
         volumes.check(self, rules.allows_empty_volumes)?;
         notes.extend(volumes.notes(&spec.name));
         notes.extend(crate::volumes::path_note(known, spec, images));
+        notes.extend(crate::volumes::replicas_note(known, spec));
         notes.extend(self.why_stops_first(spec));
         notes.extend(self.ingress_note(spec));
         notes.extend(crate::runs::overlap_note(spec));
@@ -146,7 +147,10 @@ impl ClusterState {
         }
         let mut instances = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();
         let has_failed = |one: &InstanceReport| is_given_up(one) || (one.is_unstable && !one.was_ready);
-        service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(has_failed)
+        service.current.spec.mode == RunMode::Service
+            && instances.peek().is_some()
+            && instances.all(has_failed)
+            && !self.is_initializing(service)
     }
 
     /// Validates a deploy. Returns the files that it mounts.

@@ -109,7 +109,11 @@ impl Comparison<'_> {
     /// The volume that a new one seems to replace.
     fn replaced_by(&self, new: &VolumeKey) -> Option<&VolumeKey> {
         let has_path = |old: &VolumeKey| self.before[old].iter().any(|path| self.after[new].contains(path));
-        let likeness = |old: &&VolumeKey| (has_path(old), old.name == new.name, old.service == new.service);
+        let lacks = |volumes: &Declared, key: &VolumeKey| volumes.keys().all(|it| it.service != key.service);
+        // One part loses all of its volumes while another gets its first.
+        let is_swap = |old: &VolumeKey| !is_of_image(&new.name) && lacks(&self.after, old) && lacks(&self.before, new);
+        let likeness =
+            |old: &&VolumeKey| (has_path(old), old.name == new.name, old.service == new.service || is_swap(old));
         // No user has asked for the volume of an image, or meant it to follow one of their own.
         self.dropped()
             .filter(|old| !is_of_image(&new.name) || is_of_image(&old.name))

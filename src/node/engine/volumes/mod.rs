@@ -26,6 +26,7 @@ use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::{HeldVolume, InstanceReport, Volumes as Report};
+use narun_spec::image_volumes::is_of_image;
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
 use crate::ClusterState;
@@ -128,6 +129,22 @@ pub(crate) fn is_per_node(spec: &ServiceSpec) -> bool {
         (_, Placement::EachNode { .. }) => true,
         (_, Placement::Cluster { .. }) => false,
     }
+}
+
+/// A note for a service with volumes that gets several instances for the first time.
+pub(crate) fn replicas_note(before: Option<&Service>, spec: &ServiceSpec) -> Option<String> {
+    let splits_data = |spec: &ServiceSpec| {
+        let has_own = spec.volumes.iter().any(|volume| !is_of_image(&volume.name));
+        let has_several = match &spec.placement {
+            Placement::Cluster { replicas } => *replicas > 1,
+            Placement::Named(places) => places.iter().any(|place| place.replicas > 1),
+            Placement::EachNode { .. } => false,
+        };
+        has_own && has_several && !spec.singleton && spec.mode == RunMode::Service
+    };
+    (splits_data(spec) && !before.is_some_and(|before| splits_data(&before.current.spec))).then(|| {
+        format!("each instance of `{}` has its own volumes; an app's `sharedVolumes` have one copy", spec.name)
+    })
 }
 
 /// A note for a new volume with a relative path, if the program runs in a folder and would look for it there.

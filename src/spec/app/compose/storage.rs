@@ -236,10 +236,17 @@ pub(super) fn pin(service: &mut Service<'_>, project: &Project<'_>) {
     };
     let is_arranged = service.extends(&["constraints", "spread", "singleton", "failover"])
         || project.deployed.parts.get(&service.key).is_some_and(|spec| is_spread(spec) && !spec.shares_volumes());
-    let reads = entries("hostMounts").chain(entries("devices")).any(is_particular) && !is_arranged;
+    let has_paths = entries("hostMounts").chain(entries("devices")).any(is_particular);
+    let reads = has_paths && !is_arranged;
     // The node of the shared volumes is chosen by the paths of the parts that mount them.
     let is_placed =
         service.extends(&["replicas"]) || ["nodes", "sharedVolumes"].iter().any(|it| service.part.contains_key(*it));
+    if has_paths && !writes && is_arranged && !is_placed {
+        service.keys.note(
+            "volumes",
+            "the service can run on several nodes, and reads the host paths of each; `nodes` binds it",
+        );
+    }
     if (writes || reads) && !is_placed {
         service.part.shift_remove("replicas");
         service.set("nodes", Some(json!([{ "name": "local", "replicas": service.replicas }])));
