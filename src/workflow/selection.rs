@@ -64,7 +64,8 @@ impl Selection {
         self.files.values().filter(|file| file.is_file()).map(|file| file.len().min(file.blocks() * 512)).sum()
     }
 
-    /// Describes what a step that receives these files as artifacts will not get, or gets although no pattern has `named` it.
+    /// Describes what a step that receives these files as artifacts will not get, or gets although no pattern
+    /// has `named` it.
     pub(crate) fn surprises(&self, named: &[String]) -> Vec<String> {
         let such = |test: &dyn Fn(&Path, &Metadata) -> bool| -> Vec<&Path> {
             self.files.iter().filter(|(path, file)| test(path, file)).map(|(path, _)| path.as_path()).collect()

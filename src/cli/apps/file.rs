@@ -186,8 +186,8 @@ impl AppFile {
         others.chain(own).flat_map(|path| with_target(&path)).collect()
     }
 
-    /// What releases and mounts leave out. A release also lacks this file and its variants, so that a change of one part's settings does
-    /// not restart the others.
+    /// What releases and mounts leave out. A release also lacks this file and its variants, so that a change of one
+    /// part's settings does not restart the others.
     pub(super) fn exclusions(&self) -> (Exclusions, Exclusions) {
         let files = self.secret_files();
         let is_variant = |path: &PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with("narun."));

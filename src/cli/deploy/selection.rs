@@ -110,8 +110,8 @@ impl<'a> Selection<'a> {
         tell("note: left out", &self.data_dirs, "the data directory of a node is never uploaded");
     }
 
-    /// The uploaded files that seem to hold credentials: git ignores them, and other users of this host cannot read them
-    /// or their names suggest it.
+    /// The uploaded files that seem to hold credentials: git ignores them, and other users of this host cannot read
+    /// them or their names suggest it.
     pub(crate) fn private<'f>(&self, files: impl Iterator<Item = (&'f Path, u32)>) -> BTreeSet<PathBuf> {
         let mut folders = BTreeMap::new();
         let mut is_closed = |folder: &'f Path| {

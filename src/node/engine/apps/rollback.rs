@@ -141,8 +141,8 @@ impl ClusterState {
         self.is_upgraded(later, &self.revision_for(part)?).then(|| kept(service, later, part, note))
     }
 
-    /// The plan for an added part that an automatic rollback must not stop. Its next start would take half an import for
-    /// a whole one.
+    /// The plan for an added part that an automatic rollback must not stop. Its next start would take half an import
+    /// for a whole one.
     fn keep_import(&self, part: &Part) -> Option<Planned> {
         let service = self.in_line(part).filter(|it| self.is_initializing(it) && !it.current.spec.shares_volumes())?;
         let note = format!("`{}` stays, because it may be initializing its volumes", part.service);

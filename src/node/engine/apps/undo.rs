@@ -122,8 +122,8 @@ impl ClusterState {
         runners.all(|runner| self.has_run(of, runner))
     }
 
-    /// Whether a part has started a new container image on its data, and has not failed or is still at work. The earlier
-    /// image may be unable to read what it has written since.
+    /// Whether a part has started a new container image on its data, and has not failed or is still at work. The
+    /// earlier image may be unable to read what it has written since.
     pub(super) fn is_upgraded(&self, part: &Part, earlier: &Rev) -> bool {
         let Some(service) = self.in_line(part).filter(|service| undone(service, part.stamp).is_none()) else {
             return false;
