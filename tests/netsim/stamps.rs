@@ -14,6 +14,7 @@ use narun_core::ids::ServiceName;
 use narun_core::plan::LaunchPlan;
 use narun_ledger::time::Slot;
 
+use crate::clock::EPOCH_MS;
 use crate::invariants::Check;
 use crate::steps::{self, Step};
 use crate::trace::Trace;
@@ -70,9 +71,11 @@ impl Stamps {
             Err(text) => panic!("{} on {host} was started with an environment without {text}", plan.instance),
         };
         let mut stamps = self.lock();
-        let follows =
-            |earlier| may_follow(earlier, &stamp).map_err(|text| format!("{text}: {stamp:?} after {earlier:?}"));
-        let verdict = stamps.iter().rev().filter(|earlier| earlier.service == stamp.service).try_for_each(follows);
+        let mut of_spec = stamps.iter().rev().filter(|earlier| earlier.service == stamp.service);
+        let is_left_over = is_left_from_each_node(stamp.slot, of_spec.clone());
+        let verdict = of_spec.try_for_each(|earlier| {
+            may_follow(earlier, &stamp, is_left_over).map_err(|text| format!("{text}: {stamp:?} after {earlier:?}"))
+        });
         self.trace.verdict(Check::OneRunPerSlot, verdict);
         stamps.push(stamp);
         stamps.len() - 1
@@ -99,10 +102,16 @@ impl Stamps {
     }
 }
 
+/// Whether a slot may have been due before its spec changed from the scope `node` to `cluster`. It then runs the
+/// current program on each node, so its stamps do not show its scope.
+fn is_left_from_each_node<'a>(slot: Slot, mut newest_first: impl Iterator<Item = &'a Stamp>) -> bool {
+    let due = Duration::from_secs(slot.0).saturating_sub(Duration::from_millis(EPOCH_MS.unsigned_abs()));
+    newest_first.find(|it| it.is_each_node || it.began < due).is_some_and(|it| it.is_each_node)
+}
+
 /// Checks that two stamps of one spec are compatible.
-fn may_follow(earlier: &Stamp, stamp: &Stamp) -> Result<(), &'static str> {
-    // A slot from before a change of scope runs the current program, so only the earlier stamp shows its scope.
-    let is_same_series = !earlier.is_each_node || earlier.host == stamp.host;
+fn may_follow(earlier: &Stamp, stamp: &Stamp, is_left_over: bool) -> Result<(), &'static str> {
+    let is_same_series = !(earlier.is_each_node || is_left_over) || earlier.host == stamp.host;
     if earlier.fence == stamp.fence {
         return Err("one attempt was made twice");
     }
