@@ -55,6 +55,8 @@ pub enum Reason {
     /// No node has started `preDeploy` yet.
     PreDeployPending,
     PreDeployRunning,
+    /// The command of another revision is still running.
+    PreDeployBehind,
     /// The ledger does not respond, so the state of `preDeploy` is unknown.
     PreDeployUnknown,
     PreDeployFailed {
@@ -159,6 +161,7 @@ const NOT_NOTIFIED: &str = "it has not said {}";
 const PRE_START_FAILED: &str = "`preStart` failed: `{}` {}";
 const PRE_DEPLOY_PENDING: &str = "waits for `preDeploy`";
 const PRE_DEPLOY_RUNNING: &str = "`preDeploy` is running";
+const PRE_DEPLOY_BEHIND: &str = "`preDeploy` of an earlier revision is still running; `narun service stop` ends it";
 const PRE_DEPLOY_UNKNOWN: &str = "`preDeploy` is waiting for the ledger, which does not respond";
 const PRE_DEPLOY_FAILED: &str = "`preDeploy` failed: {}; deploy again to retry it";
 const APP_PENDING: &str = "waits for the current revision of its app";
@@ -212,6 +215,8 @@ impl Reason {
             Self::PreDeployPending
         } else if text == PRE_DEPLOY_RUNNING {
             Self::PreDeployRunning
+        } else if text == PRE_DEPLOY_BEHIND {
+            Self::PreDeployBehind
         } else if text == PRE_DEPLOY_UNKNOWN {
             Self::PreDeployUnknown
         } else if let Some([how]) = fields(PRE_DEPLOY_FAILED, text) {
@@ -295,6 +300,7 @@ impl Reason {
             Self::About { topic: Topic::SharedFile, .. } => Awaited::Files,
             Self::PreDeployPending
             | Self::PreDeployRunning
+            | Self::PreDeployBehind
             | Self::PreDeployUnknown
             | Self::About { topic: Topic::PreDeploy, .. } => Awaited::PreDeploy,
             Self::PreDeployFailed { how } => caused(how, Awaited::PreDeploy),
@@ -321,7 +327,7 @@ impl Reason {
 
     /// Whether this is a normal stage of an update, as opposed to a problem.
     pub fn is_routine_wait(&self) -> bool {
-        matches!(self, Self::PreDeployPending | Self::PreDeployRunning | Self::Draining)
+        matches!(self, Self::PreDeployPending | Self::PreDeployRunning | Self::PreDeployBehind | Self::Draining)
             || self.awaited() == Awaited::App
     }
 }
@@ -340,6 +346,7 @@ impl Display for Reason {
             Self::PreStartFailed { program, how } => fill(f, PRE_START_FAILED, &[program, how]),
             Self::PreDeployPending => f.write_str(PRE_DEPLOY_PENDING),
             Self::PreDeployRunning => f.write_str(PRE_DEPLOY_RUNNING),
+            Self::PreDeployBehind => f.write_str(PRE_DEPLOY_BEHIND),
             Self::PreDeployUnknown => f.write_str(PRE_DEPLOY_UNKNOWN),
             Self::PreDeployFailed { how } => fill(f, PRE_DEPLOY_FAILED, &[how]),
             Self::Draining => f.write_str(DRAINING),
@@ -454,6 +461,7 @@ mod tests {
             (Reason::PreStartFailed { program: s("sh"), how: s("exited with code 1") }, "`preStart`", Program),
             (Reason::PreDeployPending, "waits for", PreDeploy),
             (Reason::PreDeployRunning, "`preDeploy` is running", PreDeploy),
+            (Reason::PreDeployBehind, "`preDeploy`", PreDeploy),
             (Reason::PreDeployUnknown, "`preDeploy`", PreDeploy),
             (Reason::PreDeployFailed { how: s("exited with code 3") }, "`preDeploy`", PreDeploy),
             (Reason::AppPending, "waits for", App),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use narun_blobs_core::plan::COPIES;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
-use narun_core::reason::{Awaited, InstanceSubject, Reason};
+use narun_core::reason::{InstanceSubject, Reason};
 use narun_crdt::admission::Admission;
 use narun_crdt::failure::Failure;
 use narun_crdt::roster::{Facts, HashPart, InstanceReport, PendingRevision, State};
@@ -335,9 +335,7 @@ impl Engine {
             let Some(error) = one.error.as_ref().filter(|_| !is_well && !is_said) else { continue };
             // Waiting for `preDeploy`, for another part or for a drain is not a problem; a failure is.
             let reason = Reason::parse(error);
-            if reason.awaited() == Awaited::App
-                || matches!(reason, Reason::PreDeployPending | Reason::PreDeployRunning | Reason::Draining)
-            {
+            if reason.is_routine_wait() {
                 continue;
             }
             let hint = match one.state {

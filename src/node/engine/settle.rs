@@ -399,6 +399,7 @@ impl Engine {
         if self.cluster.services.unreadable().contains(name) {
             return;
         }
+        self.cluster.runs.stop_pre_deploys(self.cluster.now.mono, name, self.cluster.services.get(name), out);
         let wants = self.cluster.services.get(name).is_some_and(Service::wants_instances);
         // A member in reach knows within moments whether the service was deleted or changed in the meantime.
         let may_be_stale = self.hears_first.is_some() || (!self.cluster.caught_up && self.cluster.nodes.is_heard());

@@ -248,6 +248,13 @@ impl Runner {
         self.jobs.node_ends(attempt);
     }
 
+    /// Records that an attempt is being stopped, so that its run is `aborted` whatever its exit code.
+    pub fn abort(&mut self, attempt: &RunId) {
+        if let Some(known) = self.attempts.get_mut(attempt).filter(|known| known.has_program()) {
+            known.stopping.get_or_insert(RunStatus::Aborted);
+        }
+    }
+
     /// The keeper was lost, and all attempts with it.
     pub fn keeper_lost(&mut self, now: Now) {
         self.attempts_lost(now, |_| true);

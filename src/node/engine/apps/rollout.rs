@@ -17,7 +17,7 @@ use narun_crdt::document::RevisionId;
 use narun_crdt::roster::InstanceReport;
 
 use super::plan::Plan;
-use super::{App, undone};
+use super::{App, stamp_of, undone};
 use crate::ClusterState;
 use crate::components::Component;
 use crate::editor::Editor;
@@ -163,7 +163,7 @@ impl ClusterState {
         };
         let changed: Vec<&Part> = current.revision.parts.iter().filter(is_changed).collect();
         let Some(failure) = changed.iter().find_map(|part| self.failure_of(part, current.is_completed)) else {
-            return match changed.iter().all(|part| self.is_part_ready(part)) {
+            return match changed.iter().all(|part| self.is_part_ready(part) && !self.lacks_pre_deploy(part)) {
                 _ if current.is_completed && self.retiring(app).next().is_some() => RolloutState::Retiring,
                 _ if current.is_completed => RolloutState::Completed,
                 true => RolloutState::Ready(changed.len()),
@@ -186,8 +186,17 @@ impl ClusterState {
         Some(Failure { service: service.clone(), revision: *revision, reason })
     }
 
-    /// A part that a user has deleted or stopped while others wait, or has deleted before it was ready. No rollback
-    /// follows, because that would undo it.
+    /// Whether a user has stopped a part before its `preDeploy` had succeeded.
+    fn lacks_pre_deploy(&self, part: &Part) -> bool {
+        self.in_line(part).is_some_and(|service| {
+            let was_wanted = service.line().any(|rev| stamp_of(rev) == Some(part.stamp) && !rev.revision.stopped);
+            let is_needed = !service.current.spec.pre_deploy.is_empty() && was_wanted;
+            is_needed && service.current.revision.stopped && !self.is_pre_deployed(service)
+        })
+    }
+
+    /// A part that a user has deleted or stopped while others wait, has deleted before it was ready, or has stopped
+    /// before its `preDeploy` had succeeded. No rollback follows, because that would undo it.
     fn awaited_in_vain(&self, app: &App, changed: &[&Part]) -> Option<Failure> {
         let parts = &app.current.revision.parts;
         let is_wanted = |name: &&ServiceName| self.services.get(name).is_some_and(|it| !it.current.revision.stopped);
@@ -204,11 +213,13 @@ impl ClusterState {
             })
         };
         let is_deleted = |part: &&Part| changed.contains(part) && self.services.get(&part.service).is_none();
-        let part = parts.iter().filter(is_absent).find(|part| is_awaited(part) || is_deleted(part))?;
+        let is_interrupted = |part: &&Part| changed.contains(part) && self.lacks_pre_deploy(part);
+        let part = parts.iter().filter(is_absent).find(|it| is_awaited(it) || is_deleted(it) || is_interrupted(it))?;
         let Part { service, revision, .. } = part;
         let reason = match is_awaited(&part) {
             true => format!("`{service}` was deleted or stopped, and other parts wait for it"),
-            false => format!("`{service}` was deleted during the rollout"),
+            false if is_deleted(&part) => format!("`{service}` was deleted during the rollout"),
+            false => format!("`{service}` was stopped before its `preDeploy` had succeeded"),
         };
         Some(Failure { service: service.clone(), revision: *revision, reason })
     }

@@ -300,6 +300,19 @@ fn a_part_that_is_removed_before_its_migration_has_ended_does_not_start() {
 }
 
 #[test]
+fn stopping_a_part_ends_its_migration_and_fails_the_revision() {
+    let mut shop = migrated();
+    assert_eq!(shop.deploy("slow", MIGRATED, None), ["migrate-slow one"]);
+    shop.cluster.node.request(Request::Stop { service: name("shop-web") }).unwrap();
+    // The command exits with 0 on its stop signal.
+    assert!(shop.run().contains(&"-migrate-slow one".to_owned()));
+    assert_eq!(shop.outcomes(), ["healthy", "failed"]);
+    shop.cluster.node.request(Request::Start { service: name("shop-web") }).unwrap();
+    assert_eq!(shop.run(), ["web-v1 one"]);
+    assert_eq!(shop.outcomes(), ["healthy", "rolled-back", "healthy"]);
+}
+
+#[test]
 fn a_rollout_fails_when_one_of_its_parts_is_deleted() {
     let mut shop = served("");
     shop.is_deaf = true;

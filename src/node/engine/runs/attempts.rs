@@ -81,6 +81,12 @@ enum Phase {
     Ended,
 }
 
+impl Attempt {
+    fn is_pre_deploy_process(&self) -> bool {
+        !self.is_program && job_digits(&self.id.service).is_none() && matches!(self.phase, Phase::Handed(_))
+    }
+}
+
 /// What to do with a waiting attempt.
 enum LaunchDecision {
     Launch(Box<LaunchPlan>),
@@ -147,10 +153,18 @@ impl Attempts {
         self.all.values().filter(waits).filter_map(|attempt| attempt.job.as_deref())
     }
 
-    /// The keeper's run ID of the attempt that runs as this instance.
+    /// The keeper's run ID of the attempt that runs as this instance. A `preDeploy` command only shares its log.
     pub(super) fn running(&self, id: &InstanceId) -> Option<RunId> {
-        let is_it = |(_, one): &(&RunId, &Attempt)| one.id == *id && matches!(one.phase, Phase::Handed(_));
+        let is_it = |(_, one): &(&RunId, &Attempt)| {
+            one.id == *id && matches!(one.phase, Phase::Handed(_)) && !one.is_pre_deploy_process()
+        };
         self.all.iter().find(is_it).map(|(name, _)| *name)
+    }
+
+    /// The `preDeploy` commands of a service that have a process, each with the number of its revision.
+    pub(super) fn pre_deploys_of(&self, service: &ServiceName) -> Vec<(RunId, u32)> {
+        let commands = self.all.iter().filter(|(_, one)| one.id.service == *service && one.is_pre_deploy_process());
+        commands.filter_map(|(name, one)| Some((*name, one.process.as_ref()?.target.revision))).collect()
     }
 
     /// The runs of a schedule that have a process.

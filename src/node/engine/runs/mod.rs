@@ -46,7 +46,7 @@ use crate::input::LedgerEvent;
 use crate::out::Out;
 use crate::services::Service;
 use crate::services::leftovers::JOBS_QUESTION;
-use crate::services::pre_deploy::PreDeploys;
+use crate::services::pre_deploy::{self, PreDeploys};
 use crate::view::OwnRun;
 use crate::{ClusterState, Engine};
 use attempts::Attempts;
@@ -160,6 +160,16 @@ impl Runs {
         let runs = self.attempts.programs_of(cron);
         runs.iter().for_each(|run| self.attempts.stop(now, *run, out));
         !runs.is_empty()
+    }
+
+    /// Stops the `preDeploy` commands of a service that was stopped or deleted since they started.
+    pub(crate) fn stop_pre_deploys(&mut self, now: Mono, name: &ServiceName, service: Option<&Service>, out: &mut Out) {
+        for (run, revision) in self.attempts.pre_deploys_of(name) {
+            if pre_deploy::is_cancelled(service, revision) {
+                self.runner.abort(&run);
+                self.attempts.stop(now, run, out);
+            }
+        }
     }
 
     /// Updates the plan of a spec. `service` is `None` if it was deleted.

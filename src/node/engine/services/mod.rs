@@ -147,7 +147,7 @@ impl Service {
     }
 
     /// The current revision and its retained ancestors, newest first.
-    fn line(&self) -> impl Iterator<Item = &Rev> {
+    pub(crate) fn line(&self) -> impl Iterator<Item = &Rev> {
         let parent = |rev: &&Rev| {
             let parent = rev.revision.parent.filter(|parent| parent.number < rev.id.number)?;
             self.history.iter().find(|older| older.id == parent)

@@ -172,6 +172,9 @@ fn found(account: &Account, request: &Request) -> Found {
         let mut request = *request;
         request[CONTENT_LEN] ^= skips;
         match account.asked.iter().any(|asked| asked.request == request) {
+            true if account.runs.iter().any(|run| run.started.is_some() && run.end.is_none()) => {
+                Found::State(State::Waits(Reason::PreDeployBehind))
+            }
             true => Found::State(State::Waits(Reason::PreDeployPending)),
             false => Found::Missing(request),
         }
@@ -184,6 +187,7 @@ fn found(account: &Account, request: &Request) -> Found {
     let how = match (end.status, end.code, end.signal, &end.error) {
         (RunStatus::Lost, ..) => "its node was lost".to_owned(),
         (.., Some(error)) => error.clone(),
+        (RunStatus::Aborted, ..) => "it was stopped".to_owned(),
         (_, Some(code), ..) => format!("exited with code {code}"),
         (_, _, Some(signal), _) => format!("ended by signal {signal}"),
         _ => "it was stopped".to_owned(),
@@ -225,6 +229,13 @@ pub(crate) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
         None => one.error.as_deref().filter(|_| one.launch_hash == rev.launch_hash),
     };
     reason.is_some_and(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
+}
+
+/// Whether a user has stopped or deleted a service since the revision with this number, which ends its command. A
+/// deploy or a rollback does not, because few migrations can be interrupted.
+pub(crate) fn is_cancelled(service: Option<&Service>, revision: u32) -> bool {
+    let interrupts = |rev: &Rev| rev.revision.stopped || rev.revision.parent.is_none();
+    service.is_none_or(|service| service.line().take_while(|rev| rev.id.number > revision).any(interrupts))
 }
 
 /// The `preDeploy` command of a service's current revision.

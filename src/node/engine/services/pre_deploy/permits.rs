@@ -125,7 +125,7 @@ impl ClusterState {
         let Some(claimed) = self.pre_deploys.permits.claimed.get(&run.id) else {
             return Permit::Skip("no deploy requested it");
         };
-        let is_current = self.services.get(name).is_some_and(|service| requested(service, run).is_some());
+        let is_current = self.services.get(name).is_some_and(|it| it.wants_instances() && requested(it, run).is_some());
         match claimed.earlier {
             Earlier::Succeeded => Permit::Skip("an earlier run has succeeded"),
             Earlier::NoneSucceeded if is_current => Permit::Run,

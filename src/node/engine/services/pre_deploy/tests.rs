@@ -142,6 +142,31 @@ fn a_restart_while_the_command_runs_does_not_repeat_it() {
 }
 
 #[test]
+fn a_hanging_command_delays_a_deploy_until_the_service_is_stopped_or_deleted() {
+    let service = || name("web");
+    for removal in
+        [UserRequest::Stop { service: service() }, UserRequest::Delete { service: service(), keep_data: false }]
+    {
+        let mut cluster = SoloCluster::with(&version("hangs"));
+        settled(&mut cluster);
+        cluster.node.deploy(&version("v2")).unwrap();
+        assert_eq!(commands(&mut cluster), [""; 0]);
+        assert_eq!(cluster.node.engine.view().instances[0].error, Some(Reason::PreDeployBehind.to_string()));
+        cluster.node.request(removal).unwrap();
+        cluster.node.deploy(&version("v2")).unwrap();
+        assert_eq!(commands(&mut cluster), ["v2"]);
+    }
+}
+
+#[test]
+fn a_running_command_is_not_taken_for_the_first_instance() {
+    let mut cluster = SoloCluster::with(&version("v1"));
+    assert_eq!(settled(&mut cluster).len(), 1);
+    let first = narun_core::ids::InstanceId { service: name("web"), index: 0 };
+    assert_eq!(cluster.node.engine.cluster.runs.running_attempt(&first), None);
+}
+
+#[test]
 fn restarts_and_rollbacks_need_no_ledger() {
     let mut cluster = SoloCluster::with(&version("v1"));
     assert_eq!(commands(&mut cluster), ["v1"]);
