@@ -119,6 +119,8 @@ impl Engine {
 
     pub(crate) fn service_changed(&mut self, name: &ServiceName) {
         let dependents = self.cluster.volume_dependents(name);
+        let stopped = self.cluster.stopped_owners(name);
+        self.cluster.volumes.look_after_stop(stopped);
         let entry = self.cluster.catalog.get(&DocKey::service(name));
         self.cluster.services.update(
             name,

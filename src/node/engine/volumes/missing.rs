@@ -42,8 +42,8 @@ impl ClusterState {
             let known = known_marks.get(id);
             let is_same = known.is_none_or(|known| {
                 // Data that was put there while the node or the service was stopped is a user's decision.
-                let is_chosen =
-                    |found| (found > known && !self.volumes.is_known) || service.is_some_and(|it| self.is_stopped(it));
+                let was_stopped = |it: &Service| self.is_stopped(it) || self.volumes.were_stopped.contains(&it.name);
+                let is_chosen = |found| (found > known && !self.volumes.is_known) || service.is_some_and(was_stopped);
                 marks.get(id).is_some_and(|found| found == known || is_chosen(found))
             });
             if service.is_some() && !self.volumes.removing.contains(id) && !(present.contains(id) && is_same) {
@@ -62,6 +62,16 @@ impl ClusterState {
             missing,
         };
         (Some(report).filter(|report| *report != Report::default()), gone)
+    }
+
+    /// The owners of the volumes here that a stopped service uses, unless another service that uses them is running.
+    pub(crate) fn stopped_owners(&self, name: &ServiceName) -> Vec<ServiceName> {
+        if self.services.get(name).is_none_or(|service| !service.current.revision.stopped) {
+            return Vec::new();
+        }
+        let owners = self.reports.volumes_on(&self.me).iter().map(|held| &held.id.instance.service);
+        let used = owners.filter(|owner| *owner == name || self.volume_dependents(owner).contains(name));
+        used.filter(|owner| self.services.get(owner).is_some_and(|it| self.is_stopped(it))).cloned().collect()
     }
 
     /// Whether a service had volumes here before this node started, and the node has yet to look for them.

@@ -60,12 +60,20 @@ pub(crate) struct Volumes {
     pub(crate) again_at: Option<Mono>,
     /// Whether the keeper has reported runs that may lack the volumes of their images.
     has_found_runs: bool,
+    /// The services that were stopped at some time since the last scan.
+    were_stopped: BTreeSet<ServiceName>,
 }
 
 impl Volumes {
     /// Schedules a scan, because an instance was started or a user may have copied a volume.
     pub(crate) fn look(&mut self) {
         self.is_due = true;
+    }
+
+    /// Schedules a scan for the data that a user may have replaced while these services were stopped.
+    pub(crate) fn look_after_stop(&mut self, services: Vec<ServiceName>) {
+        self.is_due |= !services.is_empty();
+        self.were_stopped.extend(services);
     }
 
     /// Notes that the keeper has reported its runs.
@@ -98,6 +106,7 @@ impl Volumes {
         let waiting = held.chain(std::mem::take(&mut self.removing)).map(|id| id.instance.service).collect();
         self.again_at = report.filter(|it| !it.missing.is_empty()).map(|_| now + MISSING_SCANNED_EVERY);
         (self.is_asked, self.is_known) = (false, true);
+        self.were_stopped.retain(|_| self.is_due);
         waiting
     }
 
@@ -501,6 +510,16 @@ mod tests {
             assert_eq!(scan(&mut node, is_present, mark), (vec![], vec!["volume-missing"]), "{mark:?}");
         }
         assert_eq!(scan(&mut node, true, Some(5)), (vec![true], vec![]));
+
+        // A copy counts although no scan has seen it while the service was stopped, and only then.
+        for request in [Request::Stop { service: db() }, Request::Start { service: db() }] {
+            node.request(request).unwrap();
+            node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes));
+        }
+        for _ in 0..2 {
+            assert_eq!(scan(&mut node, true, Some(7)).1, [""; 0]);
+        }
+        assert_eq!(scan(&mut node, true, Some(8)).1, ["volume-missing"]);
 
         scan(&mut node, false, None);
         node.take(|effect| matches!(effect, Effect::ListVolumes).then_some(()));
