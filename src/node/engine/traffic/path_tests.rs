@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
-use narun_core::ids::{NodeName, RunId, ServiceName};
+use narun_core::ids::{NodeKey, NodeName, RunId, ServiceName};
 use narun_core::paths::{Paths, RouteKey, RunPort, Symptom};
 use narun_core::plan::{LaunchPlan, ProcessEvent};
 use narun_core::traffic::{Port, Status, Withdrawal};
+use narun_crdt::admission::Role;
 use narun_crdt::node_settings::IngressPorts;
+use narun_gossip_core::event::Admit;
 
 use super::drain_tests::{ROUTED, serving};
 use super::view::RouteState;
-use crate::effect::Effect;
+use crate::effect::{Effect, Response};
 use crate::input::{Input, Request};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
 use crate::view::ProblemCode;
@@ -145,6 +147,29 @@ fn an_ingress_node_withdraws_for_a_closed_tunnel_but_not_for_a_route_that_fails_
     b.input(Input::Proxy(far, status(Paths { stranded: [web()].into(), ..Paths::default() })));
     wait(&mut a, &mut b, 6);
     assert_eq!((a.sent_table().unwrap().withdrawal, b.withdrawal()), (None, None));
+}
+
+#[test]
+fn a_minority_withdraws_when_it_has_lost_a_singleton_that_it_calls() {
+    let ([mut a, mut b], [near, _], _) = two_ingress_nodes("n1");
+    a.deploy("{name: db, tag: v1, singleton: true}").unwrap();
+    let vacant = |name| status(Paths { vacant: [ServiceName::new(name).unwrap()].into(), ..Paths::default() });
+    a.input(Input::Proxy(near, vacant("db")));
+    wait(&mut a, &mut b, 6);
+    assert_eq!(a.withdrawal(), None);
+
+    let (ttl, secret, role) = (Duration::from_secs(60), [6; 32], Role::MEMBER);
+    let Ok(Response::Ticket(ticket)) = a.request(Request::CreateTicket { ttl, uses: 1, role, secret }) else {
+        panic!()
+    };
+    let (key, addresses, version) = (NodeKey([3; 32]), vec!["10.0.0.3:7000".into()], env!("CARGO_PKG_VERSION").into());
+    a.request(Request::Admit(Admit { key, name: name("n3"), addresses, secret: ticket.secret, version })).unwrap();
+    (0..600).for_each(|_| a.wait(Duration::from_millis(100)));
+    assert_eq!(a.withdrawal(), Some(Withdrawal::CutOff));
+
+    // Another service is vacant for a cause that the majority would have too.
+    a.input(Input::Proxy(near, vacant("web")));
+    assert_eq!(a.sent_table().unwrap().withdrawal, None);
 }
 
 #[test]

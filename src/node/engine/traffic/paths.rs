@@ -94,7 +94,10 @@ impl ClusterState {
     /// Whether load balancers should prefer the other ingress nodes, because this one cannot reach some instances or
     /// has a broken port. Of the ingress nodes that see each other, at least one is never cut off.
     pub(super) fn is_cut_off(&self, own: &Paths) -> bool {
-        if own.stranded.is_empty() && !own.has_broken_port() {
+        // A minority has no ready instance of a singleton, wherever the majority runs it.
+        let is_singleton = |name: &ServiceName| self.services.get(name).is_some_and(|it| it.current.spec.singleton);
+        let lacks_service = !own.stranded.is_empty() || own.vacant.iter().any(is_singleton);
+        if !lacks_service && !own.has_broken_port() {
             return false;
         }
         let members = self.nodes.members();
@@ -115,6 +118,6 @@ impl ClusterState {
         let serves_nothing =
             || self.traffic.routed.keys().all(|it| !self.gets_requests(it) || own.stranded.contains(it));
         let is_isolated = seen * 2 < members.len() || (seen * 2 == members.len() && serves_nothing());
-        others().any(|other| does_better(other) || (is_isolated && !own.stranded.is_empty() && !self.is_up(other)))
+        others().any(|other| does_better(other) || (is_isolated && lacks_service && !self.is_up(other)))
     }
 }
