@@ -9,7 +9,7 @@ use crate::tree::{Fields, Node, shortened};
 use crate::{EnvFiles, FileKind, variables};
 
 /// Under these fields, numbers and booleans stay strings as written: `3.10` is a version, not 3.1.
-const TEXTS: [&str; 6] = ["args", "description", "env", "environment", "metadata", "umask"];
+const TEXTS: [&str; 8] = ["args", "command", "description", "env", "environment", "metadata", "preStart", "umask"];
 
 /// Parses YAML or JSON into a JSON object. The error is human-readable.
 pub fn object(text: &str) -> Result<Map<String, Value>, String> {

@@ -24,8 +24,11 @@ pub(crate) async fn find(state: &ApiState, id: &str) -> Result<Job, Refusal> {
     };
     // The search by metadata reads all jobs, which a whole ID does not justify.
     if !(is_prefix && digits.len() == 32) && ServiceName::new(&digits).is_ok() {
-        let metadata = [(wire::ID_KEY.to_owned(), digits.clone())].into_iter().collect();
-        found.extend(page(state, JobQuery { metadata, limit: 1, ..JobQuery::default() }).await?.jobs);
+        let mut named = with_own_id(state, id.trim()).await?;
+        if named.is_empty() && id.trim() != digits {
+            named = with_own_id(state, &digits).await?;
+        }
+        found.extend(named);
         found.dedup_by_key(|job| job.run.id);
     } else if !is_prefix {
         return Err(Refusal::invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
@@ -40,6 +43,12 @@ pub(crate) async fn find(state: &ApiState, id: &str) -> Result<Job, Refusal> {
             Err(Refusal::not_found(format!("no job `{digits}`")).hint("`narun job list` lists the retained jobs"))
         }
     }
+}
+
+/// The newest job that its submitter gave exactly this ID, if there is one.
+async fn with_own_id(state: &ApiState, id: &str) -> Result<Vec<Job>, Refusal> {
+    let metadata = [(wire::ID_KEY.to_owned(), id.to_owned())].into_iter().collect();
+    Ok(page(state, JobQuery { metadata, limit: 1, ..JobQuery::default() }).await?.jobs)
 }
 
 /// Decodes a job's specification.

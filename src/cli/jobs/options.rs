@@ -282,6 +282,7 @@ impl Options {
             }
             return Ok(Some(program));
         }
+        split_command(fields);
         let in_file = fields.get("command").and_then(Value::as_str).map(str::to_owned);
         if let Some(option) = self.command.first().filter(|word| word.starts_with('-')) {
             return Err(Failure::usage(format!("unknown option `{option}`"))
@@ -493,9 +494,26 @@ fn of_fields(parsed: Result<Map<String, Value>, String>) -> Result<(Map<String, 
     Ok((fields, new))
 }
 
+/// Turns a `command` that is a list into a program, and arguments that precede `args`.
+fn split_command(fields: &mut Map<String, Value>) {
+    let Some((program, first)) = fields.get("command").and_then(Value::as_array).and_then(|it| it.split_first()) else {
+        return;
+    };
+    let rest = fields.get("args").and_then(Value::as_array).into_iter().flatten();
+    let (program, args) = (program.clone(), first.iter().chain(rest).cloned().collect());
+    fields.extend([("command".to_owned(), program), ("args".to_owned(), args)]);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_command_of_a_job_file_can_be_a_list() {
+        let (mut fields, _) = described("command: [/bin/echo, 1.10]\nargs: [b]").unwrap();
+        assert!(Options::default().program(&mut fields).unwrap().is_none());
+        assert_eq!((&fields["command"], &fields["args"]), (&json!("/bin/echo"), &json!(["1.10", "b"])));
+    }
 
     #[test]
     fn a_job_is_named_after_its_program() {
