@@ -83,7 +83,13 @@ fn may_be_about_a_recipient(error: &Error) -> bool {
 
 /// The server's text may repeat the login.
 fn explained(error: &Error) -> String {
-    error.status().map_or_else(|| error.to_string(), |code| format!("the mail server responded with the code {code}"))
+    match error.status() {
+        Some(code) => format!("the mail server responded with the code {code}"),
+        None if error.is_client() && error.to_string().contains("STARTTLS") => {
+            "the mail server does not offer STARTTLS; `smtp+plain://` sends without encryption".to_owned()
+        }
+        None => error.to_string(),
+    }
 }
 
 async fn tls_of(host: String, roots: Option<String>) -> Result<TlsParameters, DeliveryError> {

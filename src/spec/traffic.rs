@@ -72,6 +72,27 @@ pub struct Connect {
 }
 
 impl Traffic {
+    /// A note for a protected route whose other methods reach the program through a route that has no protection.
+    pub fn open_methods_note(&self) -> Option<String> {
+        let is_protected = |route: &Route| route.options.basic_auth.is_some() || !route.options.allow.is_empty();
+        let is_open_for = |route: &Route, other: &Route| {
+            let below = route.path.strip_prefix(other.path.trim_end_matches('/'));
+            let covers = other.host == route.host && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+            covers && other.methods.is_empty()
+        };
+        let mut partial = self.routes.iter().filter(|route| is_protected(route) && !route.methods.is_empty());
+        let route = partial.find(|route| {
+            let next = self.routes.iter().filter(|other| is_open_for(route, other)).max_by_key(|it| it.path.len());
+            next.is_some_and(|next| !is_protected(next) && matches!(next.target, Target::Forward { .. }))
+        })?;
+        Some(format!(
+            "`{}{}` is protected only for {}; other methods reach it through an open route",
+            route.host,
+            route.path,
+            route.methods.join(", ")
+        ))
+    }
+
     /// The prefixes of the `_HOST`, `_PORT` and `_ADDRESS` variables, each with its target. The first entry for `db`
     /// has `NARUN_CONNECT_DB`, and an entry `db:admin` has `NARUN_CONNECT_DB_ADMIN`, so one entry can have both.
     pub fn connect_variables(&self) -> Vec<(String, &Connect)> {

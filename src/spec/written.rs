@@ -470,6 +470,9 @@ impl<'a> Rules<'a> {
                 self.wrong(name, "applies only to services; a cron run or job fails if it exits with a non-zero code");
             }
         }
+        if self.asked("awaitPort").is_some() && self.list("ports").is_empty() && !self.runs_once() {
+            self.wrong("awaitPort", "requires `ports`");
+        }
         for name in ["routes", "drainSeconds", "holdSeconds", "aliases"] {
             if self.asked(name).is_some() && self.runs_once() {
                 self.wrong(name, "applies only to services; a cron run or job receives no traffic");

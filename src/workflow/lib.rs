@@ -227,7 +227,7 @@ impl Step {
         }
         self.phase("outputs", |step| {
             if step.recipe.planning_tool().is_none() {
-                step.read_outputs()?;
+                step.read_outputs().inspect_err(|_| drop(step.pack()))?;
                 step.recipe.plan.clone().map_or(Ok(()), |plan| step.report_plan_files(&plan))?;
             }
             step.pack()?;

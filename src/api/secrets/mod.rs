@@ -156,7 +156,9 @@ fn told(view: &View, secret: &SecretView, access: &Access) -> Secret {
         image.as_ref().and_then(|image| login::select(all, image, Some(&service.name))) == Some(&secret.name)
     };
     let has_it = |it: &&Arc<ServiceView>| {
-        it.current.spec.uses_secret(&secret.name) || routed.contains(&&it.name) || (is_login && pulls_with_it(it))
+        let mut passwords = it.current.spec.traffic.routes.iter().filter_map(|route| route.options.basic_auth.as_ref());
+        let is_routed = routed.contains(&&it.name) || passwords.any(|name| *name == secret.name);
+        it.current.spec.uses_secret(&secret.name) || is_routed || (is_login && pulls_with_it(it))
     };
     Secret {
         name: secret.name.to_string(),

@@ -15,6 +15,7 @@ use narun_spec::app::compose::Deployed;
 use super::compose::ComposeArgs;
 use super::file::{AppFile, Found};
 use crate::console::failure::Failure;
+use crate::console::output::note;
 
 pub(crate) enum Named {
     /// It may not exist.
@@ -49,7 +50,11 @@ pub(crate) async fn part(client: &Client, key: &str) -> Result<Option<String>, F
     let Some(own) = in_folder() else { return Ok(None) };
     let mut parts = find_app(client, &own).await?.into_iter().flat_map(|app| app.parts);
     let Some(part) = parts.find(|part| part.name == key) else { return Ok(None) };
-    let is_free = find_service(client, key).await?.is_none() && find_app(client, key).await?.is_none();
+    let is_service = find_service(client, key).await?.is_some();
+    if is_service {
+        note(format!("note: `{key}` is a service outside this folder's app, whose part is `{}`", part.service));
+    }
+    let is_free = !is_service && find_app(client, key).await?.is_none();
     Ok(is_free.then_some(part.service))
 }
 
@@ -69,10 +74,8 @@ pub(crate) async fn in_volume(client: &Client, name: &mut String) -> Result<(), 
 }
 
 pub(crate) async fn resolve(client: &Client, name: String) -> Result<Named, Failure> {
-    if find_service(client, &name).await?.is_some() {
-        return Ok(Named::Service(name));
-    }
-    match find_app(client, &name).await? {
+    let is_service = find_service(client, &name).await?.is_some();
+    match if is_service { None } else { find_app(client, &name).await? } {
         Some(app) => Ok(Named::App(Box::new(app))),
         None => service(client, name).await.map(Named::Service),
     }

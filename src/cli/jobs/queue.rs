@@ -74,6 +74,9 @@ impl Queue {
             }
         };
         let changed = client.change_queue(&queue, &change).await?;
+        if (changed.queued, changed.running, changed.ended) == (0, 0, 0) {
+            crate::console::output::note(format!("note: the queue `{}` has no jobs", changed.queue));
+        }
         output.answer(&changed, || text(std::slice::from_ref(&changed)))
     }
 }

@@ -174,7 +174,10 @@ fn list_text(targets: &[NotificationTarget]) -> String {
             target.kinds.join(","),
             target.names.join(","),
             target.queued.to_string(),
-            target.delivered_at.as_deref().map(words::seconds).unwrap_or_default(),
+            match target.every_seconds {
+                Some(_) => "not recorded".to_owned(),
+                None => target.delivered_at.as_deref().map(words::seconds).unwrap_or_default(),
+            },
             target.error.clone().unwrap_or_default(),
         ]
     };

@@ -124,7 +124,7 @@ pub(crate) struct Delete {
 /// Restore a service that was deleted less than a day ago
 ///
 /// Also restores its working directories, volumes and logs. Fails if another service has the same name; delete that
-/// service first. Each of the two services keeps its own data.
+/// service first. Each of the two services keeps its own data, and `--revision` selects between them.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service restore web --wait")]
 pub(crate) struct Restore {

@@ -23,7 +23,7 @@ use crate::local::input_file;
 
 /// How to use a state from outside the cluster.
 pub(crate) const BACKEND_HELP: &str = "\
-To use the state `prod` from any host, put `terraform { backend \"http\" {} }` in the module, and set:
+To use the state `prod` from any host, add `backend \"http\" {}` to the module's `terraform` block, and set:
   TF_HTTP_ADDRESS=https://HOST:PORT/v1/states/prod/content
   TF_HTTP_LOCK_ADDRESS=https://HOST:PORT/v1/states/prod/lock    TF_HTTP_LOCK_METHOD=POST
   TF_HTTP_UNLOCK_ADDRESS=https://HOST:PORT/v1/states/prod/lock  TF_HTTP_UNLOCK_METHOD=DELETE

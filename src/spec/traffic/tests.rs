@@ -79,6 +79,23 @@ fn mistakes_name_the_field_and_the_remedy() {
 }
 
 #[test]
+fn methods_that_bypass_the_protection_of_a_path_are_noted() {
+    let is_noted = |others: &str| {
+        let panel = "{host: a.test, path: /panel/x, methods: [GET], allow: [10.0.0.0/8]}";
+        spec(&routed(&format!("{panel}, {others}"))).traffic.open_methods_note().is_some()
+    };
+    assert!(is_noted("{host: a.test}") && is_noted("{host: a.test, path: /panel}"));
+    assert!(!is_noted("{host: b.test}") && !is_noted("{host: a.test, path: /pan}"));
+    assert!(!is_noted("{host: a.test}, {host: a.test, path: /panel, basicAuth: {secret: staff}}"));
+}
+
+#[test]
+fn awaiting_a_port_requires_one() {
+    assert!(spec("awaitPort: true, ports: [{name: http}]").updates.awaits_port);
+    assert!(ServiceSpec::parse("{name: web, tag: v1, awaitPort: true}").is_err());
+}
+
+#[test]
 fn only_what_a_program_sees_replaces_it() {
     let before = spec("image: a, ports: [{name: http}]");
     let replaces = |fields: &str| spec(&format!("image: a, ports: [{{name: http}}], {fields}")).replaces(&before);

@@ -91,6 +91,9 @@ impl Upgrade {
         if changed && upgrade.state == UpgradeState::Running {
             warn_of_singletons(&client).await;
         }
+        if upgrade.state == UpgradeState::Complete {
+            note("note: no node switches, because only a higher version replaces a node's binary");
+        }
         if self.dry_run {
             let text = format!("the cluster can upgrade to {}; nothing was changed\n", text::version(&upgrade));
             return output.answer(&json!({ "dry_run": true, "changed": changed, "version": upgrade.version }), || text);

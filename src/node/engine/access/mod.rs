@@ -224,7 +224,9 @@ fn check_new(grant: &Grant, privileges: &Privileges) -> Result<(), Refusal> {
         }
         Some(Lack::User(Some(user))) => format!("this token does not allow running programs as `{user}`"),
         Some(Lack::User(None)) => {
-            "without `user`, a program runs as narun's own user, which this token does not allow".to_owned()
+            "without `user`, or with a name as the user of an image, a program may run as narun's own user, which this \
+             token does not allow"
+                .to_owned()
         }
     };
     Err(Refusal::not_allowed(text).hint(match grant.run_as.is_empty() {

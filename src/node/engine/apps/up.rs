@@ -150,6 +150,7 @@ impl ClusterState {
         notes.extend(crate::volumes::replicas_note(known, &spec));
         notes.extend(self.why_stops_first(&spec));
         notes.extend(self.ingress_note(&spec));
+        notes.extend(spec.traffic.open_methods_note());
         notes.extend(crate::runs::overlap_note(&spec));
         notes.extend(self.host_network_note(&spec, &new.images, true));
         notes.extend(self.freeze_note(&spec, &new.images));

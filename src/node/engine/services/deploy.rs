@@ -112,10 +112,12 @@ impl ClusterState {
         let volumes = self.compare_volumes(&[(spec, self.origin_of(&spec.name))], &[], None);
         volumes.check(self, rules.allows_empty_volumes)?;
         notes.extend(volumes.notes(&spec.name));
+        notes.extend(self.deleted_data_note(&spec.name));
         notes.extend(crate::volumes::path_note(known, spec, images));
         notes.extend(crate::volumes::replicas_note(known, spec));
         notes.extend(self.why_stops_first(spec));
         notes.extend(self.ingress_note(spec));
+        notes.extend(spec.traffic.open_methods_note());
         notes.extend(crate::runs::overlap_note(spec));
         notes.extend(self.host_network_note(spec, images, false));
         notes.extend(self.freeze_note(spec, images));

@@ -29,7 +29,7 @@ impl Editor<'_> {
     pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         if self.cluster().services.get(name).is_some() || self.cluster().services.unreadable().contains(name) {
             return Err(Refusal::conflict(format!("service `{name}` already exists"))
-                .hint("only deleted services can be restored"));
+                .hint("to return to a deleted service of this name, delete this one, and restore with `--revision`"));
         }
         let Some(content) = self.cluster().deleted(name) else {
             return Err(Refusal::not_found(format!("no deleted service `{name}`"))
@@ -106,6 +106,18 @@ impl ClusterState {
         number: Option<u32>,
     ) -> Option<(ServiceSpec, Revision)> {
         last_alive(self.deleted(name)?, number).map(|(_, spec, revision)| (spec, revision))
+    }
+
+    /// A note for a new service that does not get the volumes of a deleted one.
+    pub(crate) fn deleted_data_note(&self, name: &ServiceName) -> Option<String> {
+        let (spec, last) = self.revision_to_restore(name, None).filter(|_| !self.restorable(name).is_empty())?;
+        (spec.has_volumes() && last.origin != self.origin_of(name)).then(|| {
+            format!(
+                "`{name}` starts without the volumes of the deleted `{name}`, which are kept for a day; to return to \
+                 them, delete it and run `narun service restore {name} --revision {}`",
+                last.number
+            )
+        })
     }
 
     /// An origin that no revision of a service has had.
@@ -230,6 +242,19 @@ mod tests {
         delete(&mut node, false);
         restore(&mut node, Some(3)).unwrap();
         assert_eq!(started(&mut node), ["web-0.2"]);
+    }
+
+    #[test]
+    fn a_deploy_names_the_revision_that_has_the_volumes_of_a_deleted_service() {
+        for keep_data in [false, true] {
+            let mut node = Node::founder();
+            node.deploy("{name: web, tag: v1, volumes: [{name: v, path: v}]}").unwrap();
+            node.obey();
+            assert_eq!(node.engine.cluster.deleted_data_note(&web()), None);
+            delete(&mut node, keep_data);
+            let note = node.engine.cluster.deleted_data_note(&web());
+            assert_eq!(note.map(|note| note.contains("--revision 1`")), (!keep_data).then_some(true));
+        }
     }
 
     #[test]
