@@ -119,8 +119,11 @@ fn a_procfile_works_as_it_is() {
 fn another_checkout_of_a_procfile_does_not_silently_lose_variables() {
     let cluster = Cluster::start(1);
     let checkout = |place: &str, env: Option<&str>| {
-        env.map(|env| cluster.file(&format!("{place}/blog/.env"), env));
-        cluster.file(&format!("{place}/blog/Procfile"), "worker: exec sleep 600\n")
+        let procfile = cluster.file(&format!("{place}/blog/Procfile"), "worker: exec sleep 600\n");
+        if let Some(env) = env {
+            fs::write(Path::new(&procfile).with_file_name(".env"), env).unwrap();
+        }
+        procfile
     };
     let node = &cluster[0];
     node.ok(&["up", &checkout("first", Some("KEY=production\n"))]);
@@ -134,9 +137,10 @@ fn another_checkout_of_a_procfile_does_not_silently_lose_variables() {
 #[test]
 fn a_mounted_file_of_variables_is_delivered_as_a_secret() {
     let cluster = Cluster::start(1);
-    cluster.file("shop/prod.env", "KEY=production\n");
     let app = "name: shop\nservices: {web: {source: none, command: /bin/sleep, args: ['600'], files: [prod.env]}}";
-    cluster[0].ok(&["up", &cluster.file("shop/narun.yaml", app)]);
+    let app = cluster.file("shop/narun.yaml", app);
+    fs::write(Path::new(&app).with_file_name("prod.env"), "KEY=production\n").unwrap();
+    cluster[0].ok(&["up", &app]);
     assert_eq!(cluster[0].json(&["files", "list"]), serde_json::json!([]));
     assert_eq!(cluster[0].ok(&["exec", "shop-web-0", "--", "wc", "-c", "prod.env"]), "15 prod.env\n");
 }

@@ -103,9 +103,10 @@ fn the_watchdog_is_enabled_in_the_child_of_a_wrapper() {
     };
     check("wrapper", "", "0");
     check("replaced", "exec", "0 set");
-    check("other-parent", "exec timeout 600", "1 set");
+    check("known-parent", "exec timeout 600", "0");
+    check("other-parent", "exec env timeout 600", "1 set");
     cluster[0].ok(&["settings", "set", "compat.release", "0.12"]);
-    check("as-released", "exec timeout 600", "0");
+    check("as-released", "exec env timeout 600", "0");
 }
 
 #[test]

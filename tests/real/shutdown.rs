@@ -55,7 +55,7 @@ fn sigterm_stops_the_instances_only_while_the_host_shuts_down() {
     node.signal(libc::SIGTERM);
     node.ends();
     assert!(!lives(pid));
-    assert_eq!(notifications(), ["READY=1", "EXTEND_TIMEOUT_USEC=7260000000"]);
+    assert_eq!(notifications(), ["READY=1", "EXTEND_TIMEOUT_USEC=120000000", "EXTEND_TIMEOUT_USEC=7260000000"]);
 
     node.start();
     let output = || node.messages(&["--app", "db", "--stream", "stdout"]);
