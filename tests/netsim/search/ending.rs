@@ -242,22 +242,23 @@ impl Story {
 
     /// Replaces the services that users have broken or that are a problem, and follows the hints of problems.
     fn repair(&mut self, problems: &[Problem]) {
+        let awaits_stop = |service: &ServiceName| {
+            let mut pending = problems.iter().filter(|it| it.code.words().0 == "volume-deletion-pending");
+            pending.any(|it| it.subject.starts_with(service.as_str()))
+        };
         let broken = self.with_scene(problems, |scene| {
             let broken = scene.view.services.iter().filter(|service| services::needs_repair(scene, service));
             // An app is deployed once for all its parts.
             let app = |name: &ServiceName| {
                 scene.view.apps.owners.get(name).map_or(name.clone(), |of| of.app.to_service_name())
             };
-            let mut apps = BTreeSet::new();
+            // A deploy would undo the stop that a pending deletion needs.
+            let names = scene.view.services.iter().map(|service| &service.name);
+            let mut apps: BTreeSet<ServiceName> = names.filter(|name| awaits_stop(name)).map(app).collect();
             broken.map(|service| service.name.clone()).filter(|name| apps.insert(app(name))).collect::<Vec<_>>()
         });
         let Some(user) = self.administrator() else { return };
-        // A deploy would undo the stop that a pending deletion needs.
-        let is_free = |service: &ServiceName| {
-            let mut pending = problems.iter().filter(|it| it.code.words().0 == "volume-deletion-pending");
-            pending.all(|it| !it.subject.starts_with(service.as_str()))
-        };
-        broken.into_iter().flatten().filter(is_free).for_each(|it| self.spawn(repairs::redeploy(user.clone(), it)));
+        broken.into_iter().flatten().for_each(|it| self.spawn(repairs::redeploy(user.clone(), it)));
         problems.iter().for_each(|problem| self.spawn(repairs::follow_hint(user.clone(), problem.clone())));
     }
 
