@@ -231,3 +231,20 @@ fn a_backup_reports_what_has_failed_and_expires_only_for_a_complete_one() {
         assert_eq!([false, true].map(|newest| chosen_snapshots(world, newest)), [None, of_complete]);
     });
 }
+
+#[test]
+fn a_service_that_is_deleted_during_a_backup_does_not_fail_it() {
+    scenario("a_service_that_is_deleted_during_a_backup_does_not_fail_it", 3, async |mut world| {
+        let world = &mut world;
+        deployed(world, 0, Deployment::new("db", "m1", crate::operations::on(&[2], 1)).volume("data")).await;
+        add_target(world, "main").await;
+        at_rest(world, &[]).await;
+        world.kill(2).await;
+        accepted(world, of_targets(backups::Request::BackUp("main".parse().unwrap()))).await;
+        world.run_for(Duration::from_secs(1)).await;
+        assert!(stored(world).is_empty(), "the backup waits for the snapshot");
+        accepted(world, Request::Delete { service: service_name("db"), keep_data: false }).await;
+        assert_eq!(outcome(world).await, RunState::Complete);
+        assert_eq!(stored(world)[0].0.incomplete, []);
+    });
+}

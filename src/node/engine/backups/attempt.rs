@@ -149,6 +149,9 @@ impl Attempt {
                 None => self.backup.omitted.push(secret.name.to_string()),
             }
         }
+        // The backup's export does not have a service that was deleted meanwhile.
+        self.errors
+            .retain(|name, _| cluster.services.get(name).is_some() || cluster.services.unreadable().contains(name));
         self.backup.incomplete = self.errors.keys().cloned().collect();
         self.stage = Stage::Storing;
         self.record(cluster, Some(RunState::Exporting), None, out);
