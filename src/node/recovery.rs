@@ -49,6 +49,11 @@ impl Recovery {
         Ok(Self { layout, own, _lock: lock })
     }
 
+    /// The node's key.
+    pub fn own(&self) -> NodeKey {
+        self.own
+    }
+
     /// What the node has of the ledger, or `None` if it never voted.
     pub fn remains(&self) -> Result<Option<Remains>, RecoveryError> {
         Ok(recover::remains(&self.layout.ledger())?)

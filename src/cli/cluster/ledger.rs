@@ -67,7 +67,7 @@ impl Recover {
             ))
             .hint("run `narun start` to follow that leader; a second ledger would run every slot twice"));
         }
-        if !confirmed(&question(remains.as_ref(), &sight.silent), self.yes)? {
+        if !confirmed(&question(recovery.own(), remains.as_ref(), &sight.silent), self.yes)? {
             return Err(Failure::failed("the ledger was not changed"));
         }
         recovery_guard::keep(&dir).map_err(|error| Failure::failed(format!("cannot back up the ledger: {error}")))?;
@@ -88,7 +88,7 @@ fn sight(dir: &Path) -> Result<Sight, Failure> {
     Ok(runtime.block_on(recovery_guard::look(dir)))
 }
 
-fn question(remains: Option<&Remains>, silent: &[String]) -> String {
+fn question(own: NodeKey, remains: Option<&Remains>, silent: &[String]) -> String {
     let unseen = match silent {
         [] => String::new(),
         some => {
@@ -102,6 +102,10 @@ fn question(remains: Option<&Remains>, silent: &[String]) -> String {
         let text = "This starts an empty ledger: the cron history is lost, and all past slots count as decided.";
         return format!("{text}{unseen}");
     };
+    if remains.voters == [own] {
+        let text = "This node is already the only voter of its ledger. It needs a recovery only if its data is a copy.";
+        return format!("{text}{unseen}");
+    }
     let voters: Vec<String> = remains.voters.iter().map(NodeKey::short).collect();
     format!(
         "This makes this node the ledger's only voter, using its local data: {} specs, log index {}. The voters were {}. If their majority is \
@@ -119,13 +123,15 @@ mod tests {
     #[test]
     fn the_question_says_what_is_there_and_what_is_at_stake() {
         let remains = Remains { last: 77, cron_jobs: 2, voters: vec![NodeKey([1; 32]), NodeKey([2; 32])] };
-        let text = question(Some(&remains), &["n2".to_owned()]);
+        let text = question(NodeKey([1; 32]), Some(&remains), &["n2".to_owned()]);
         assert!(
             text.ends_with("No response from n2: if a majority of the voters is running there, slots will run twice."),
             "{text}"
         );
         assert!(text.contains("2 specs, log index 77") && text.contains(&NodeKey([2; 32]).short()), "{text}");
         assert!(text.contains("may run twice"), "{text}");
-        assert!(question(None, &[]).contains("empty ledger"));
+        assert!(question(NodeKey([1; 32]), None, &[]).contains("empty ledger"));
+        let alone = Remains { voters: vec![NodeKey([1; 32])], ..remains };
+        assert!(!question(NodeKey([1; 32]), Some(&alone), &[]).contains("twice"));
     }
 }
