@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, Node, eventually};
 use crate::host::{exe, is_root};
 use crate::skip::skip;
 
@@ -48,11 +48,16 @@ fn settings_apply_without_a_restart_and_survive_one() {
     node.ok(&["notify", "delete", "chat"]);
 
     node.ok(&["settings", "set", "node.log-level", "debug", "--node", "n2"]);
-    eventually("debug lines", || cluster[1].log().contains("DEBUG").then_some(()));
-    assert!(!cluster[0].log().contains("DEBUG"));
+    // An idle node has nothing to log, but each response is a line.
+    let debugs = |node: &Node| {
+        node.ok(&["node", "list"]);
+        node.log().contains("DEBUG")
+    };
+    eventually("debug lines", || debugs(&cluster[1]).then_some(()));
+    assert!(!debugs(&cluster[0]));
     cluster[1].crash();
     cluster[1].start();
-    eventually("debug lines after a restart", || cluster[1].log().contains("DEBUG").then_some(()));
+    eventually("debug lines after a restart", || debugs(&cluster[1]).then_some(()));
     assert_eq!(cluster[1].json(&["settings", "get", "jobs.slots"])["nodes"]["n2"]["value"], json!("1"));
 }
 
