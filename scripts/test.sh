@@ -2,7 +2,7 @@
 # Builds and runs the tests. tests/tiers says which test belongs to which tier.
 #
 #   scripts/test.sh               the quick tier; needs only Rust and a C compiler, and installs nothing
-#   scripts/test.sh --all         nearly all tests, after installing the third-party programs that they run
+#   scripts/test.sh --all         most tests, after installing the third-party programs that they run
 #   scripts/test.sh --rest        only what --all adds to the quick tier
 #   scripts/test.sh --long        all tests with larger simulations, new seeds, chaos, the client, Docker, and VMs
 #   scripts/test.sh ARG...        `cargo test ARG...` in the build of the quick tier, such as `--test real cron::`
@@ -63,6 +63,7 @@ long() {
     summarize ''
     NARUN_SIM_FIRST=$SRANDOM NARUN_SIM_SEEDS=1000 "$(grep /netsim- "$work/programs" | tail -n 1)" \
         --exact search::tests::seeds --nocapture
+    NARUN_SIM_SEEDS=12 "$(grep /ledgersim- "$work/programs" | tail -n 1)" jobs_are_run workflow_runs_end
     tests/chaos/run --minutes 30 --require-coverage
     # The cluster of this seed starts on 0.13.0, and its first step is `narun upgrade`.
     tests/chaos/run --seed 700004 --steps 1 --rate 40

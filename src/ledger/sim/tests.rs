@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::*;
 
 /// How many slots to simulate unless `NARUN_SIM_SLOTS` is set, as `scripts/test.sh --long` does.
-const SLOTS: u64 = 6_000;
+const SLOTS: u64 = 2_000;
 
 /// A bug must be caught by one of this many consecutive seeds.
 const CATCH_SEEDS_MAX: u64 = 12;
@@ -129,7 +129,7 @@ fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
 /// `NARUN_SIM_SEEDS` sets the number of simulations with jobs, and `NARUN_SIM_SEED` the first seed.
 #[test]
 fn jobs_are_run_whatever_happens() {
-    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(6));
+    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(2));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
         let outcome = live(Setup::with_jobs(seed, bias), None);
@@ -140,7 +140,7 @@ fn jobs_are_run_whatever_happens() {
 /// Simulations with workflow runs. Leaders die in every state of every step.
 #[test]
 fn workflow_runs_end_whatever_happens() {
-    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(12));
+    let (first, lives) = (number("NARUN_SIM_SEED").unwrap_or(0), number("NARUN_SIM_SEEDS").unwrap_or(3));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
         let outcome = live(Setup::with_workflow_runs(seed, bias), None);

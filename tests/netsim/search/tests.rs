@@ -14,7 +14,7 @@ use crate::seeds::{SEED_VARIABLE, seeds as selected_seeds, variable};
 use crate::trace::Counts;
 
 /// The default number of seeds.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 12;
 
 /// From this many seeds on, every operation must have succeeded, and every check must have had something to check.
 const COVERS_ALL_FROM: usize = 1_000;

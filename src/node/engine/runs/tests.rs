@@ -99,7 +99,7 @@ fn an_attempt_that_waited_for_its_binary_is_not_started_once_it_may_be_lost() {
 
 #[test]
 fn a_run_that_takes_too_long_is_asked_to_stop_and_killed() {
-    let yaml = "{name: tick, tag: v1, runMode: cron, cronSchedule: '@hourly', jobTimeoutSeconds: 5, stopGraceSeconds: 3, replicas: 1}";
+    let yaml = "{name: tick, tag: v1, runMode: cron, cronSchedule: '* * * * *', jobTimeoutSeconds: 5, stopGraceSeconds: 3, replicas: 1}";
     let mut solo = SoloCluster::with(yaml);
     while solo.launched.is_empty() {
         solo.wait(STEP);
