@@ -35,6 +35,18 @@ fn states(node: &Node) -> Vec<Value> {
 }
 
 #[test]
+fn each_scale_up_warns_that_instances_share_no_data() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    deploy(&cluster, node, "one", "data", "");
+    for (count, warns) in [("2", true), ("2", false), ("1", false), ("2", true)] {
+        let answer = node.run(&["service", "scale", "db", count, "--wait"]);
+        assert_eq!((answer.code, answer.stderr.contains("warning")), (0, warns), "{count}: {}", answer.stderr);
+        eventually("two volumes", || (states(node).len() == 2).then_some(()));
+    }
+}
+
+#[test]
 fn data_outlives_programs_revisions_and_services() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];

@@ -321,12 +321,10 @@ impl Service {
                 finish(connection, &client, output, &revised, WaitArgs::default(), "is reloading").await
             }
             Self::Scale(Scale { service, replicas, node, wait }) => {
-                let volumes = client.volumes().await.unwrap_or_default();
-                let instances: BTreeSet<_> =
-                    volumes.iter().filter(|it| it.service == service).map(|it| &it.instance).collect();
-                if (1..replicas as usize).contains(&instances.len()) {
+                if splits_data(&client, &service, replicas).await {
                     note(format!(
-                        "warning: each new instance of `{service}` gets its own, empty volumes; instances share no data"
+                        "warning: each new instance of `{service}` gets its own, empty volumes, or those that a \
+                         scale-down has left; instances share no data"
                     ));
                 }
                 let revised = client.scale(&service, &ScaleRequest { replicas, node }).await?;
@@ -335,6 +333,16 @@ impl Service {
             }
         }
     }
+}
+
+/// Whether scaling adds an instance with volumes beside another. Errors are left to the request that scales.
+async fn splits_data(client: &Client, service: &str, replicas: u32) -> bool {
+    let has_volumes = client.volumes().await.is_ok_and(|all| all.iter().any(|it| it.service == service));
+    has_volumes
+        && client.service(service).await.is_ok_and(|found| {
+            let wanted: BTreeSet<_> = found.instances.iter().filter(|it| it.wanted).map(|it| &it.instance).collect();
+            replicas as usize > wanted.len().max(1)
+        })
 }
 
 impl Restart {
