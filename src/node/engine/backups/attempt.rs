@@ -150,8 +150,7 @@ impl Attempt {
             }
         }
         // The backup's export does not have a service that was deleted meanwhile.
-        self.errors
-            .retain(|name, _| cluster.services.get(name).is_some() || cluster.services.unreadable().contains(name));
+        self.errors.retain(|name, _| cluster.deleted(name).is_none());
         self.backup.incomplete = self.errors.keys().cloned().collect();
         self.stage = Stage::Storing;
         self.record(cluster, Some(RunState::Exporting), None, out);

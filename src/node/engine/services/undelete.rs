@@ -88,7 +88,7 @@ impl ClusterState {
     }
 
     /// The document of a service that was deleted.
-    fn deleted(&self, name: &ServiceName) -> Option<&Content> {
+    pub(crate) fn deleted(&self, name: &ServiceName) -> Option<&Content> {
         let content = self.catalog.get(&DocKey::service(name))?.content();
         content.deleted_at.is_some().then_some(content)
     }
