@@ -152,6 +152,21 @@ async fn members_exchange_messages_in_order() {
     assert_eq!(one.transport.counters(), Counters::default());
 }
 
+/// Each may have been shut out by the other, just before the other learned of its admission.
+#[tokio::test]
+async fn members_that_both_wait_to_send_a_join_request_are_linked() {
+    let (mut one, mut two) = (Node::start().await, Node::start().await);
+    let _servers = (one.transport.server(), two.transport.server());
+    // Only the dial of `one` succeeds, so there is no second connection.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    one.transport.set_members(vec![two.peer()]);
+    two.transport.set_members(vec![Peer { key: one.key(), addresses: vec![silent.local_addr().unwrap().to_string()] }]);
+    tokio::try_join!(one.transport.open(two.key(), Protocol::Join), two.transport.open(one.key(), Protocol::Join))
+        .unwrap();
+    one.connected(&[two.key()]).await;
+    two.connected(&[one.key()]).await;
+}
+
 #[tokio::test]
 async fn three_members_form_a_mesh_and_large_messages_pass() {
     let mut nodes = [Node::start().await, Node::start().await, Node::start().await];

@@ -65,7 +65,6 @@ impl Mesh {
 
     /// Also called for an existing connection when its peer becomes a member.
     pub(super) fn on_established(&mut self, peer: PeerId, connection: ConnectionId) {
-        let gossips = self.ends.inputs.is_some();
         let Some((key, member)) = self.member_of(peer) else { return };
         if member.connections.len() >= CONNECTIONS_OF_ONE_MAX {
             count(&self.ends.tally.members_crowded);
@@ -78,10 +77,9 @@ impl Mesh {
         let reached_at = member.dial.reached(connection);
         let waiting = std::mem::take(&mut member.waiting);
         // Open no link beside a join request: if the peer regards this node as a non-member, it would close the
-        // connection.
-        let joins = waiting.iter().any(|request| request.protocol == Protocol::Join);
-        if gossips && !joins && member.link == Link::None {
-            self.greet(key, peer, connection);
+        // connection. The link follows when the peer opens a link or a join request of its own.
+        if waiting.iter().all(|request| request.protocol != Protocol::Join) {
+            self.greet_if_unlinked(key, connection);
         }
         self.ends.notices.send_if_modified(|notices| notices.reached(&key));
         if let Some(addresses) = reached_at {
@@ -94,13 +92,15 @@ impl Mesh {
         self.serve_bulk(key, connection);
     }
 
-    fn greet(&mut self, key: NodeKey, peer: PeerId, connection: ConnectionId) {
+    fn greet_if_unlinked(&mut self, key: NodeKey, connection: ConnectionId) {
+        let Some(member) = self.members.get_mut(&key) else { return };
+        if self.ends.inputs.is_none() || member.link != Link::None || !member.connections.contains_key(&connection) {
+            return;
+        }
+        member.link = Link::Greeting(connection);
         let (reply, opened) = oneshot::channel();
         let request = OpenRequest { protocol: Protocol::Gossip, is_large: false, slot: None, reply };
-        self.ends.swarm.behaviour_mut().open(peer, connection, request);
-        if let Some(member) = self.members.get_mut(&key) {
-            member.link = Link::Greeting(connection);
-        }
+        self.ends.swarm.behaviour_mut().open(member.peer, connection, request);
         let process_id = self.ends.process_id;
         self.tasks.spawn(async move {
             let broken = |cause: &str| Err(Unwelcome::Broken(cause.to_owned()));
@@ -157,7 +157,7 @@ impl Mesh {
         if linked {
             self.outboxes().remove(&key);
             if let Some(other) = other {
-                self.greet(key, peer, other);
+                self.greet_if_unlinked(key, other);
             }
         }
     }
@@ -179,6 +179,10 @@ impl Mesh {
             // A non-member, which the gate allows one stream.
             None => stream,
         };
+        if protocol == Protocol::Join {
+            // Each side may be waiting for the other's link. Only members are asked, so this node is one.
+            self.greet_if_unlinked(from, connection);
+        }
         match protocol {
             Protocol::Gossip if self.ends.inputs.is_some() => self.hear(from, connection, stream),
             Protocol::ProcessId => self.send_process_proof(stream),
@@ -410,11 +414,8 @@ impl Mesh {
         let Some(inputs) = self.ends.inputs.clone() else { return };
         let Some(member) = self.members.get_mut(&key) else { return };
         member.connections.insert(connection, Some(process_id));
-        if member.link == Link::None {
-            // The member has accepted this node after all, on a connection that had only carried a join request.
-            let peer = member.peer;
-            self.greet(key, peer, connection);
-        }
+        // The member may have accepted this node after all, on a connection that had only carried a join request.
+        self.greet_if_unlinked(key, connection);
         let (own, tally, rest) = (self.ends.process_id, self.ends.tally.clone(), self.rest.clone());
         let reader = self.tasks.spawn(async move {
             let end = frames::read(key, stream, own, inputs, &tally, &rest).await;
