@@ -5,9 +5,9 @@
 //! *repair*. Each repair has a size budget. If more data remains, the receiver starts the next round immediately, so a
 //! node that was away for long catches up exactly as fast as it can process the data.
 //!
-//! A round starts every ten seconds with a random member, and soon with each newly connected member, one at a time.
-//! When a partition heals, a node that has caught up from one peer is already in sync with the next, which costs 75
-//! bytes. If all rounds started at once, every peer would send the same data.
+//! A round starts every ten seconds with a random member, and soon with each newly connected member, one at a time,
+//! whichever side starts it. When a partition heals, a node that has caught up from one peer is already in sync with
+//! the next, which costs 75 bytes. If all rounds started at once, every peer would send the same data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub struct Rounds {
     begun: Option<Mono>,
     /// The peer and start time of the last round, until the peer responds.
     open: Option<(NodeKey, Mono)>,
-    /// Rounds that members started before this node could respond.
+    /// Rounds that members started before their turn.
     early: BTreeMap<NodeKey, Roots>,
     next: Mono,
 }
@@ -60,25 +60,29 @@ pub struct Roots {
     pub roster: [u8; 32],
 }
 
+/// What to send to the peer whose turn has come.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Turn {
+    /// This node's roots.
+    Start,
+    /// The response to the roots that the peer has sent.
+    Answer(Roots),
+}
+
 impl Rounds {
     /// The first round is due at once.
     pub fn new(now: Mono) -> Self {
         Self { met: VecDeque::new(), begun: None, open: None, early: BTreeMap::new(), next: now }
     }
 
-    /// Defers a round that a member started before this node's own link to that member was established.
-    pub fn answer_later(&mut self, peer: NodeKey, roots: Roots) {
-        self.early.insert(peer, roots);
+    /// Whether a peer is waiting for its turn.
+    pub fn is_waiting(&self, peer: &NodeKey) -> bool {
+        self.met.contains(peer)
     }
 
-    /// Handles a new connection. Returns the deferred round to respond to, or else schedules a round with the peer
-    /// soon.
-    pub fn connected(&mut self, now: Mono, peer: NodeKey) -> Option<Roots> {
-        if let Some(roots) = self.early.remove(&peer) {
-            return Some(roots);
-        }
-        self.hurry(now, peer);
-        None
+    /// Defers a round that a member has started until its turn.
+    pub fn answer_later(&mut self, peer: NodeKey, roots: Roots) {
+        self.early.insert(peer, roots);
     }
 
     /// Schedules a round with a peer soon.
@@ -89,27 +93,28 @@ impl Rounds {
         self.next = self.next.min(self.begun.map_or(now, |begun| (begun + ROUND_PAUSE).max(now)));
     }
 
-    /// Returns the peer to start a round with, if a round is due and any peer is connected.
-    pub fn begin(&mut self, now: Mono, rng: &mut ChaCha8Rng, connected: &BTreeSet<NodeKey>) -> Option<NodeKey> {
+    /// Returns the peer whose turn it is, if a round is due and any peer is connected.
+    pub fn begin(&mut self, now: Mono, rng: &mut ChaCha8Rng, connected: &BTreeSet<NodeKey>) -> Option<(NodeKey, Turn)> {
         if now < self.next {
             return None;
         }
-        self.met.retain(|peer| connected.contains(peer));
+        self.met.retain(|peer| connected.contains(peer) || self.early.contains_key(peer));
         let peer = self.met.pop_front().or_else(|| connected.iter().choose(rng).copied());
-        if let Some(peer) = peer {
-            self.begun = Some(now);
-            self.open = Some((peer, now));
-        }
         // 10% jitter, so that nodes that started together do not stay synchronised.
         let period = SYNC_PERIOD.mul_f64(rng.random_range(0.9..1.1));
         self.next = now + if self.met.is_empty() { period } else { ROUND_PAUSE };
-        peer
+        let peer = peer?;
+        self.begun = Some(now);
+        if let Some(roots) = self.early.remove(&peer) {
+            return Some((peer, Turn::Answer(roots)));
+        }
+        self.open = Some((peer, now));
+        Some((peer, Turn::Start))
     }
 
     /// Whether a round that `peer` started should continue. If both nodes started a round simultaneously, as they do
     /// when they connect, only the round of the lower key continues; otherwise everything would be sent twice.
-    pub fn continues(&mut self, now: Mono, me: NodeKey, peer: NodeKey) -> bool {
-        self.met.retain(|met| *met != peer);
+    pub fn continues(&self, now: Mono, me: NodeKey, peer: NodeKey) -> bool {
         let crossed = self.open.is_some_and(|(with, at)| with == peer && now.since(at) < CROSSING);
         !(crossed && me < peer)
     }
@@ -484,13 +489,13 @@ mod tests {
         let mut rounds = Rounds::new(Mono(0));
         assert_eq!(rounds.begin(Mono(0), &mut rng, &BTreeSet::new()), None, "nobody is there");
         for peer in &peers {
-            rounds.connected(Mono(1_000), *peer);
+            rounds.hurry(Mono(1_000), *peer);
         }
         assert_eq!(rounds.next_deadline(), Mono(1_000), "the first one waits for nothing");
         let mut begun = Vec::new();
         while begun.len() < peers.len() {
             let now = rounds.next_deadline();
-            begun.push((now, rounds.begin(now, &mut rng, &peers).expect("a peer is connected")));
+            begun.push((now, rounds.begin(now, &mut rng, &peers).expect("a peer is connected").0));
         }
         assert!(begun.windows(2).all(|pair| pair[1].0.since(pair[0].0) == ROUND_PAUSE));
         assert_eq!(begun.iter().map(|(_, peer)| *peer).collect::<BTreeSet<_>>(), peers);
@@ -499,14 +504,20 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_came_before_the_connection_is_answered_once_that_stands() {
-        let (peer, roots) = (NodeKey([1; 32]), Roots { catalog: [1; 32], roster: [2; 32] });
+    fn a_round_that_a_peer_starts_early_is_answered_in_its_turn() {
+        use rand::SeedableRng;
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let (first, second, roots) = (NodeKey([1; 32]), NodeKey([2; 32]), Roots { catalog: [1; 32], roster: [2; 32] });
+        let peers = BTreeSet::from([first, second]);
         let mut rounds = Rounds::new(Mono(0));
-        rounds.answer_later(peer, roots.clone());
-        assert_eq!(rounds.connected(Mono(5), peer), Some(roots));
-        assert!(rounds.met.is_empty(), "the two have one round, not two");
-        assert_eq!(rounds.connected(Mono(9), peer), None);
-        assert_eq!(rounds.met, [peer]);
+        rounds.answer_later(first, roots.clone());
+        peers.iter().for_each(|peer| rounds.hurry(Mono(5), *peer));
+        assert_eq!(rounds.begin(Mono(5), &mut rng, &peers), Some((first, Turn::Answer(roots.clone()))));
+        assert!(!rounds.is_waiting(&first) && rounds.is_waiting(&second));
+        rounds.answer_later(second, roots.clone());
+        assert_eq!(rounds.begin(Mono(6), &mut rng, &peers), None);
+        assert_eq!(rounds.begin(Mono(5) + ROUND_PAUSE, &mut rng, &peers), Some((second, Turn::Answer(roots))));
+        assert!(rounds.next_deadline() > Mono(5_000), "each peer has one round, not two");
     }
 
     #[test]
@@ -516,22 +527,17 @@ mod tests {
         let (lesser, greater) = (NodeKey([1; 32]), NodeKey([2; 32]));
         let mut begun = |with: NodeKey| {
             let mut rounds = Rounds::new(Mono(0));
-            rounds.connected(Mono(0), with);
-            assert_eq!(rounds.begin(Mono(0), &mut rng, &BTreeSet::from([with])), Some(with));
+            rounds.hurry(Mono(0), with);
+            assert_eq!(rounds.begin(Mono(0), &mut rng, &BTreeSet::from([with])), Some((with, Turn::Start)));
             rounds
         };
-        let (mut of_lesser, mut of_greater) = (begun(greater), begun(lesser));
+        let (mut of_lesser, of_greater) = (begun(greater), begun(lesser));
         assert!(!of_lesser.continues(Mono(20), lesser, greater));
         assert!(of_greater.continues(Mono(20), greater, lesser));
         // A round that arrives after the response, or after the window, is a separate round.
         assert!(of_lesser.continues(Mono(600), lesser, greater));
         of_lesser.answered(&greater);
         assert!(of_lesser.continues(Mono(30), lesser, greater));
-        // A node need not start a round with a peer that has already started one.
-        let mut met = Rounds::new(Mono(0));
-        met.connected(Mono(0), lesser);
-        assert!(met.continues(Mono(0), greater, lesser));
-        assert!(met.met.is_empty());
     }
 
     #[test]

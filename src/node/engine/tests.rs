@@ -719,6 +719,7 @@ fn holdings_of_an_earlier_boot_are_withdrawn_when_a_member_returns_them() {
 
     a.stored.retain(|(table, _), _| *table != Table::Roster);
     let mut a = Node::start(1, None, a.stored, 1000);
+    b.wait(narun_gossip_core::sync::ROUND_PAUSE);
     b.input(Input::Network(NetworkEvent::Connected(a.engine.cluster.me)));
     connect(&mut a, &mut b);
     assert_eq!(b.engine.view().copies.of(&blob(0)).len(), 0);

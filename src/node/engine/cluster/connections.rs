@@ -14,7 +14,7 @@ use narun_core::time::Mono;
 use narun_gossip_core::membership::Liveness;
 use narun_gossip_core::message::Message;
 use narun_gossip_core::neighbors::FULL_MESH_MAX;
-use narun_gossip_core::sync::{self, Roots};
+use narun_gossip_core::sync::{self, Roots, Turn};
 
 use crate::Engine;
 use crate::effect::Effect;
@@ -96,7 +96,7 @@ impl Engine {
             self.cluster.nodes.connections.is_stale = true;
         }
         for peer in new_peers.into_iter().flatten() {
-            self.start_syncing(peer, out);
+            self.rounds.hurry(now, peer);
         }
         self.update_kept(out);
 
@@ -104,17 +104,14 @@ impl Engine {
         for (to, message) in self.dissemination.tick(now, peers) {
             out.send(to, &message);
         }
-        if let Some(peer) = self.rounds.begin(now, &mut self.rng, peers) {
-            out.send(peer, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
-        }
-    }
-
-    /// Responds to a round of anti-entropy that a new peer has already started, or else schedules one.
-    pub(super) fn start_syncing(&mut self, peer: NodeKey, out: &mut Out) {
-        if let Some(Roots { catalog, roster }) = self.rounds.connected(self.cluster.now.mono, peer) {
-            for message in sync::compare_roots(&self.cluster.catalog, &self.cluster.roster, (&catalog, &roster)) {
-                out.send(peer, &message);
+        match self.rounds.begin(now, &mut self.rng, peers) {
+            Some((peer, Turn::Start)) => out.send(peer, &sync::roots(&self.cluster.catalog, &self.cluster.roster)),
+            Some((peer, Turn::Answer(Roots { catalog, roster }))) => {
+                for message in sync::compare_roots(&self.cluster.catalog, &self.cluster.roster, (&catalog, &roster)) {
+                    out.send(peer, &message);
+                }
             }
+            None => {}
         }
     }
 

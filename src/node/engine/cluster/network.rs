@@ -57,7 +57,7 @@ impl Engine {
                     self.components.links.connected(self.cluster.now.mono, key);
                     self.membership.connect(self.cluster.now.mono, key);
                     if self.membership.peers().is_none() {
-                        self.start_syncing(key, out);
+                        self.rounds.hurry(self.cluster.now.mono, key);
                     }
                 }
             }
@@ -132,8 +132,9 @@ impl Engine {
                     self.catch_up();
                 }
                 self.components.handover.compare_for_departure(&self.cluster, from, catalog, out);
-                if self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from) {
-                    // The peer's link is up but this node's is not yet, so a response would be lost.
+                // If the peer's link is up but this node's is not yet, a response would be lost.
+                let is_unlinked = self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from);
+                if is_unlinked || self.rounds.is_waiting(&from) {
                     self.rounds.answer_later(from, Roots { catalog, roster });
                 } else if self.rounds.continues(self.cluster.now.mono, self.cluster.me, from) {
                     answer(
