@@ -295,6 +295,9 @@ impl Engine {
                     "add a node or a binary, label or uncordon a node, or deploy with other constraints"
                 };
                 tell(&service.name, ProblemCode::NoNodeFits, text, hint);
+            } else if let Some(why) = self.cluster.pre_deploy_obstacles(&service.name, instances) {
+                let hint = "it runs only on a node that may start the service; change that node, or deploy to another";
+                tell(&service.name, ProblemCode::NoNodeFits, format!("no node can run `preDeploy`: {why}"), hint);
             }
             if let Some(text) = self.cluster.missing_program(&service.name) {
                 tell(

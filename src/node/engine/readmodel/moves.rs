@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::reason::Reason;
 use narun_spec::{Place, Placement};
 
 use crate::ClusterState;
@@ -136,6 +137,16 @@ impl ClusterState {
         let other = if but.is_some() { "other " } else { "" };
         let plural = if nodes.len() == 1 { "" } else { "s" };
         format!("of {} {other}node{plural}, {}", nodes.len(), told.join(", "))
+    }
+
+    /// Why no node can run the `preDeploy` command that an instance of a service waits for, if so.
+    pub(super) fn pre_deploy_obstacles(&self, name: &ServiceName, instances: &[InstanceView]) -> Option<String> {
+        let service = self.services.get(name).filter(|service| !service.current.spec.pre_deploy.is_empty())?;
+        let waits = |one: &InstanceView| {
+            let reason = one.pending.as_ref().map_or(&one.error, |pending| &pending.reason);
+            one.service == *name && reason.as_deref().map(Reason::parse) == Some(Reason::PreDeployPending)
+        };
+        (self.eligible(service).next().is_none() && instances.iter().any(waits)).then(|| self.obstacles(service, None))
     }
 
     /// Which members lack the program of a service that is to run on all of them.

@@ -838,6 +838,22 @@ mod tests {
     }
 
     #[test]
+    fn a_pre_deploy_that_a_restriction_leaves_without_a_node_is_a_problem() {
+        let (mut a, _b) = two_nodes();
+        let is_reported = |node: &Node| {
+            node.engine.view().problems.iter().any(|problem| problem.code == crate::view::ProblemCode::NoNodeFits)
+        };
+        store(&mut a, new("db"), 9).unwrap();
+        a.deploy(&WEB.replace("tag: v1", "tag: v1, nodes: [{name: n1}], preDeploy: [migrate]")).unwrap();
+        a.wait(Duration::from_secs(3));
+        assert!(!is_reported(&a));
+        let restricted = NewSecret { nodes: Some([NodeName::new("n2").unwrap()].into()), ..new("db") };
+        a.request(Request::ChangeSecret(Box::new(restricted))).unwrap();
+        a.wait(Duration::from_secs(3));
+        assert!(is_reported(&a), "{:?}", a.engine.view().instances);
+    }
+
+    #[test]
     fn only_nodes_that_may_read_a_secret_run_what_needs_it() {
         let (mut a, mut b) = two_nodes();
         let only = |node: &str| NewSecret { nodes: Some([NodeName::new(node).unwrap()].into()), ..new("db") };
