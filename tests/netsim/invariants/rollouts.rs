@@ -8,7 +8,7 @@ use narun_core::plan::{Kept, LaunchPlan};
 use super::one_run::STARTS_FIRST;
 use crate::program::{Program, mark_in};
 
-/// A `preDeploy` command, with the mark of its deploy and its launch hash.
+/// A `preDeploy` command, with the mark of its deploy and a hash of its launch and its files.
 type Command = (ServiceName, String, BlobHash);
 
 /// The first signal to a `start-first` run, and whether no other run could serve in its place.
@@ -25,7 +25,10 @@ pub(crate) struct Evidence {
 impl Evidence {
     pub(crate) fn launched(&mut self, plan: &LaunchPlan) {
         if !plan.instead.is_empty() && narun_core::ids::job_digits(&plan.instance.service).is_none() {
-            self.commands.push((plan.instance.service.clone(), mark_in(&plan.args), plan.launch_hash));
+            // With a live `onChange`, the launch hash does not cover the files.
+            let files: Vec<_> = plan.files.iter().map(|file| file.content.file_name()).collect();
+            let content = BlobHash::of(format!("{} {files:?}", plan.launch_hash).as_bytes());
+            self.commands.push((plan.instance.service.clone(), mark_in(&plan.args), content));
         }
     }
 

@@ -40,12 +40,12 @@ type Sections = (Arc<Vec<Arc<ServiceView>>>, Arc<Vec<InstanceView>>);
 
 #[derive(Default)]
 pub(in crate::search) struct Rollouts {
-    /// The mark and the launch hash of each `preDeploy` command.
+    /// The mark and the hash of each `preDeploy` command.
     commands: BTreeSet<(String, BlobHash)>,
     /// The releases of which an instance has started, and those of which one has run well.
     started: BTreeSet<(ServiceName, String)>,
     healthy: BTreeSet<(ServiceName, String)>,
-    /// Those of the latter whose programs do not fail later.
+    /// Those of the latter that have passed their health checks, and whose programs do not fail later.
     lasting: BTreeSet<(ServiceName, String)>,
     /// The runs that their nodes have shown as ready.
     ready: BTreeSet<RunId>,
@@ -59,12 +59,12 @@ impl Rollouts {
     pub(in crate::search) fn check(&mut self, world: &World, history: &History, runs: &Runs) {
         for host in &world.hosts {
             let (commands, stops) = host.keeper.with_evidence(|evidence| evidence.take());
-            for (service, mark, launch_hash) in commands {
+            for (service, mark, hash) in commands {
                 // A restart after a failure is a new revision, with another launch hash.
                 // So is an `up` of the same code with another shared file, secret or sandbox.
                 let has_files = history.releases_of(&service).any(|release| release.spec.files().next().is_some());
                 let may_differ = has_files || history.has_any(&[Kind::Settings, Kind::CreateToken, Kind::StageSecret]);
-                let is_first = self.commands.insert((mark.clone(), launch_hash))
+                let is_first = self.commands.insert((mark.clone(), hash))
                     && (may_differ || !self.started.contains(&(service.clone(), mark.clone())));
                 if history.was_always_plain(&service) && !history.has(&service, &[Kind::Delete, Kind::DeleteApp]) {
                     world
@@ -102,7 +102,9 @@ impl Rollouts {
                 && (run.program != crate::program::Program::Sick || !is_checked())
             {
                 self.healthy.insert((run.service().clone(), run.mark()));
-                if !matches!(run.program, crate::program::Program::Ends { code: 1.., .. }) {
+                // A keeper that hangs runs no health check, so the node may not know.
+                let is_known = self.ready.contains(&run.plan.run) || !is_checked();
+                if is_known && !matches!(run.program, crate::program::Program::Ends { code: 1.., .. }) {
                     self.lasting.insert((run.service().clone(), run.mark()));
                 }
             }
@@ -190,7 +192,7 @@ impl Rollouts {
             }
         }
         if release.is_part && world.runs(run.host) {
-            check_return(world, history, &self.healthy, run);
+            check_return(world, history, self, run);
         }
     }
 }
@@ -200,7 +202,8 @@ fn is_pending_rollback(it: &AppRevisionView) -> bool {
 }
 
 /// An instance of an automatic rollback gets the code and the secrets that its part ran before the failed `up`.
-fn check_return(world: &World, history: &History, healthy: &BTreeSet<(ServiceName, String)>, run: &Run) -> Option<()> {
+fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run) -> Option<()> {
+    let Rollouts { healthy, lasting, .. } = rollouts;
     let (view, service) = (world.view(run.host), run.service());
     let (failed, before) = history.before_up.get(team_of(service.as_str())?)?;
     let app = view.apps.all.get(&view.apps.owners.get(service)?.app)?;
@@ -240,6 +243,12 @@ fn check_return(world: &World, history: &History, healthy: &BTreeSet<(ServiceNam
             && number(&run.mark()) > number(mark)
             && healthy.contains(&(service.clone(), run.mark()))
             && listing.clone().any(|it| !matches!(it.outcome, AppOutcome::RolledBack(_))) =>
+        {
+            return None;
+        }
+        // The node never learned that the code was healthy.
+        () if !lasting.contains(&(service.clone(), mark.clone()))
+            && history.had_fault(|fault| matches!(fault, Fault::KeeperHangs(_))) =>
         {
             return None;
         }
