@@ -247,7 +247,8 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
             return None;
         }
         // The node never learned that the code was healthy.
-        () if !lasting.contains(&(service.clone(), mark.clone()))
+        () if run.mark() != *mark
+            && !lasting.contains(&(service.clone(), mark.clone()))
             && history.had_fault(|fault| matches!(fault, Fault::KeeperHangs(_))) =>
         {
             return None;
