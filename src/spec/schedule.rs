@@ -202,6 +202,28 @@ impl Schedule {
             .take(max.min(SLOTS_MAX))
     }
 
+    /// The number of slots after `after`, up to and including `until`. The time that this takes depends on the number
+    /// of days that have slots, not on the number of slots.
+    pub fn count_between(&self, after: Wall, until: Wall) -> u64 {
+        let second = |time: Wall| i64::try_from(time.0 / 1_000).map_or(SLOT_LAST, |instant| instant.min(SLOT_LAST));
+        let calendar = match &self.slots {
+            Slots::Every { seconds } => {
+                return u64::try_from(second(until) / seconds - second(after) / seconds).unwrap_or(0);
+            }
+            Slots::Calendar(calendar) => calendar,
+        };
+        let (mut counted, mut count) = (Some(after), 0);
+        while let Some(slot) = counted.and_then(|it| self.next_after(it)).filter(|slot| *slot <= until).map(second) {
+            // From a slot to the next clock change, each match is one slot, also if the times are fixed.
+            let offset = self.zone.offset(slot);
+            let end = second(until).min(slot + DAY - 1 - (slot + offset).rem_euclid(DAY));
+            let end = self.zone.change(slot, end).map_or(end, |change| change - 1);
+            count += 1 + calendar.count_in_day(slot + offset, end + offset);
+            counted = wall(end);
+        }
+        count
+    }
+
     /// A slot in the zone's local time, as RFC 3339 with the offset.
     pub fn local_time(&self, slot: Wall) -> String {
         let written = i64::try_from(slot.0 / 1_000).ok().and_then(|instant| self.zone.written(instant));

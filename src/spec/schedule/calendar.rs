@@ -22,6 +22,11 @@ impl Numbers {
         self.0 >> number & 1 == 1
     }
 
+    /// How many elements are below `number`, which must be at most 63.
+    fn count_below(self, number: u32) -> u64 {
+        u64::from((self.0 & ((1 << number) - 1)).count_ones())
+    }
+
     /// The smallest element that is at least `number`, which must be at most 63.
     fn from(self, number: u32) -> Option<u32> {
         let rest = self.0 >> number;
@@ -79,6 +84,25 @@ impl Calendar {
         }
         let day = if last == day { self.dates.until(day - 1)? } else { last };
         Some(day * DAY + self.time_until(DAY - 1)?)
+    }
+
+    /// The number of matches after `after`, up to and including `until`, which must be on the same day.
+    pub(super) fn count_in_day(&self, after: i64, until: i64) -> u64 {
+        let day = after.div_euclid(DAY);
+        if self.dates.from(day) != Some(day) {
+            return 0;
+        }
+        self.times_until(until.rem_euclid(DAY)) - self.times_until(after.rem_euclid(DAY))
+    }
+
+    /// The number of matching times of day at or before `time`.
+    fn times_until(&self, time: i64) -> u64 {
+        let (hour, minute, second) = parted(time);
+        let in_hour = self.hours.has(hour);
+        let minutes = self.hours.count_below(hour) * self.minutes.count_below(60)
+            + if in_hour { self.minutes.count_below(minute) } else { 0 };
+        minutes * self.seconds.count_below(60)
+            + if in_hour && self.minutes.has(minute) { self.seconds.count_below(second + 1) } else { 0 }
     }
 
     /// The first matching time of day at or after `time`.

@@ -17,8 +17,9 @@ use crate::run::{Gap, GapReason, Run, Trigger};
 use crate::time::Slot;
 use crate::timetable::{Timeline, Timetable};
 
-/// Maximum slots counted at once. More slots are decided by several commands, so that none of them stalls the node.
-const COUNT_MAX: u64 = 2_000;
+/// The longest time whose slots are counted at once. More is decided by several commands, so that none of them stalls
+/// the node.
+const GAP_SPAN_MAX: Duration = Duration::from_secs(366 * 86_400);
 
 /// How often the slots of a suspended spec are recorded: rarely, because there are many and nothing waits for them, but
 /// often enough that few are left when the spec is resumed.
@@ -269,13 +270,34 @@ fn pass(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> SlotDe
     }
 }
 
-/// A gap of at most [`COUNT_MAX`] slots after `cursor` up to `until`, and whether it covers all of them. `None` if
-/// there are no such slots.
+/// A gap of the slots after `cursor` up to `until`, and whether it covers all of them within [`GAP_SPAN_MAX`]. `None`
+/// if there are no such slots.
 fn gap(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> Option<(Gap, bool)> {
-    let max = usize::try_from(COUNT_MAX).unwrap_or(usize::MAX);
-    let mut slots = spec.schedule.slots_between(cursor.wall(), until.wall(), max).map(Slot::at);
-    let first = slots.next()?;
-    let (last, count) = slots.fold((first, 1), |(_, count), slot| (slot, count + 1));
-    let is_whole = spec.schedule.next_after(last.wall()).is_none_or(|next| Slot::at(next) > until);
-    Some((Gap { first, last, count, reason }, is_whole))
+    let schedule = &spec.schedule;
+    let first = schedule.next_after(cursor.wall()).filter(|first| *first <= until.wall())?;
+    let last = schedule.last_at_or_before(until.wall().min(first.plus(GAP_SPAN_MAX)))?;
+    let count = schedule.count_between(cursor.wall(), last);
+    let is_whole = schedule.next_after(last).is_none_or(|next| next > until.wall());
+    Some((Gap { first: Slot::at(first), last: Slot::at(last), count, reason }, is_whole))
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_spec::schedule::Zone;
+
+    use super::*;
+
+    #[test]
+    fn a_year_of_slots_is_one_gap() {
+        const DAY: u64 = 86_400;
+        let (timezone, policy) = (Zone::parse("Europe/Berlin").unwrap(), CronPolicy::default());
+        let cron = CronSpec { schedule: "* * * * * *".to_owned(), timezone, scope: CronScope::Cluster, policy };
+        let plan = CronPlan::new("job", &cron, false, RevisionId { number: 1, hash: [0; 4] }).unwrap();
+        let (cursor, reason) = (Slot(1_800_000_000), GapReason::Suspended);
+        let of = |count: u64| Gap { first: Slot(cursor.0 + 1), last: Slot(cursor.0 + count), count, reason };
+        let until = |days: u64| gap(&plan, cursor, Slot(cursor.0 + days * DAY), reason);
+        assert_eq!(until(365), Some((of(365 * DAY), true)));
+        assert_eq!(until(1_000), Some((of(366 * DAY + 1), false)));
+        assert_eq!(until(0), None);
+    }
 }

@@ -6,6 +6,8 @@ use super::*;
 fn between(text: &str, zone_name: &str, from: &str, until: &str) -> Vec<String> {
     let schedule = Schedule::parse(text, zone(zone_name), "job").unwrap_or_else(|e| panic!("{text}: {e}"));
     let slots = schedule.slots_between(wall(from), wall(until), 100);
+    let count = schedule.slots_between(wall(from), wall(until), SLOTS_MAX).count();
+    assert_eq!(schedule.count_between(wall(from), wall(until)), count as u64, "{text}");
     slots.map(|slot| slot.to_string()[5..16].replace('T', " ")).collect()
 }
 

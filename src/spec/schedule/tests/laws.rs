@@ -139,6 +139,21 @@ proptest! {
         prop_assert_eq!(between, expected);
     }
 
+    #[test]
+    fn the_count_of_slots_is_that_of_counting_one_by_one(
+        text in any_expression(),
+        (zone, time) in zone_and_time(),
+        (before, behind) in (0..2 * DAY, 0..2 * DAY),
+        steps in 0..2_000_usize,
+    ) {
+        let schedule = Schedule::parse(&text, zone, "job").unwrap();
+        let (after, end) = (wall_at(time - before), wall_at(time + behind));
+        let slots: Vec<Wall> = schedule.slots_between(after, end, steps + 1).collect();
+        let until = slots.get(steps).map_or(end, |next| Wall(next.0 - 1));
+        prop_assert_eq!(schedule.count_between(after, until), slots.len().min(steps) as u64, "`{}` in {}", &text, zone);
+        prop_assert_eq!(schedule.count_between(end, after), 0);
+    }
+
     /// A later time never has an earlier slot.
     #[test]
     fn next_never_goes_back(text in any_expression(), (zone, time) in zone_and_time(), later in 0..200_000_i64) {
