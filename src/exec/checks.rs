@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::ptr;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::prctl;
@@ -19,6 +20,7 @@ use nix::unistd::{self, ForkResult, Pid};
 use narun_core::plan::{
     CHECK_PREFIX, Ended, JOB_PREFIX, LaunchPlan, Memory, Probe, REPORT_FILE, REPORT_LEN_MAX, given_dir,
 };
+use narun_core::time::Wall;
 use narun_folders::beneath::Folder;
 use narun_folders::open_left;
 use narun_folders::remove::remove;
@@ -120,11 +122,16 @@ pub(crate) fn error(ended: &Ended) -> Option<String> {
 }
 
 /// Describes a failed probe command, including the first line of its output (`said`). Returns `None` on success.
-pub(crate) fn wrong(probe: &Probe, ended: &Ended, said: &str) -> Option<String> {
+pub(crate) fn wrong(probe: &Probe, started_at: Wall, ended: &Ended, said: &str) -> Option<String> {
+    // The time limit includes the launch, so the command itself has run for less.
+    let is_early = ended.at.since(started_at) < Duration::from_millis(probe.within_ms / 2);
     let name = probe.command.first().map_or("", String::as_str);
     let wrong = match (ended.code, ended.signal) {
         (Some(0), _) => return None,
         (Some(code), _) => format!("`{name}` exited with code {code}"),
+        (None, Some(signal)) if probe.is_logged && is_early && ended.oom_kills == 0 => {
+            format!("`{name}` was terminated by signal {signal}, which happens if its instance ends")
+        }
         // The keeper sends SIGKILL on timeout.
         (None, Some(libc::SIGKILL)) if ended.oom_kills == 0 => {
             format!("`{name}` took longer than {} s", probe.within_ms / 1_000)

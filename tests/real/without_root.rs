@@ -85,6 +85,21 @@ fn a_snapshot_runs_its_command_first() {
 }
 
 #[test]
+fn the_command_of_a_snapshot_ends_with_its_instance() {
+    let cluster = Cluster::start(1);
+    let seconds = format!("600.{}", std::process::id());
+    let backup = format!("{{consistency: none, before: [sleep, '{seconds}']}}");
+    deploy(&cluster, &format!("volumes: [{{name: data, path: data, backup: {backup}}}]"));
+    std::thread::scope(|scope| {
+        let snapshot = scope.spawn(|| cluster[0].run(&["volume", "snapshot", "web-0"]));
+        eventually("the command to start", || is_running(&seconds).then_some(()));
+        cluster[0].ok(&["service", "restart", "web"]);
+        eventually("the command to end", || (!is_running(&seconds)).then_some(()));
+        snapshot.join().unwrap().refused(1, &["`before` failed", "its instance ends"]);
+    });
+}
+
+#[test]
 fn a_deploy_warns_of_snapshots_that_cannot_freeze() {
     let cluster = Cluster::start(1);
     let spec = "name: db\ntag: v1\nvolumes: [{name: data, path: data, backup: {consistency: freeze}}]";

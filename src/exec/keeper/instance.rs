@@ -273,6 +273,10 @@ impl Instance {
         self.child
     }
 
+    pub(super) fn started_at(&self) -> Wall {
+        self.started_at
+    }
+
     /// The first process's PID and start time, once the program is running.
     pub(super) fn launched(&self) -> Option<(u32, Wall)> {
         let program = self.program.filter(|_| !matches!(self.stage, Stage::Starting { .. }))?;

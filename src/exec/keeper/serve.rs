@@ -61,7 +61,7 @@ const TREE_RECHECK: Duration = Duration::from_millis(100);
 /// The retry interval for a log that has lost output. A full disk may have been cleaned up in the meantime.
 const RETELL_EVERY: Duration = Duration::from_secs(2);
 
-/// The grace period of a handed-over command whose node is gone.
+/// The grace period of a command whose instance has ended, and of a handed-over one whose node is gone.
 const HANDED_GRACE: Duration = Duration::from_secs(2);
 
 /// How long terminal output that looks like the start of a secret is held back, waiting for the rest.

@@ -407,7 +407,7 @@ impl Keeper {
         for part in Part::ALL {
             Self::close_part(&self.epoll, instance, part);
         }
-        let said = instance.first_words();
+        let (said, started_at) = (instance.first_words(), instance.started_at());
         let (log_dir, name) = (instance.plan().log_dir.clone(), instance.plan().instance.to_string());
         let check = instance.plan().check.is_some().then(|| instance.plan().clone());
         let report = instance.left_behind().cloned();
@@ -430,7 +430,8 @@ impl Keeper {
                 if probe.is_some_and(|probe| probe.is_handed) {
                     return self.tell(Event::Checked { run, error: None, ended: Some(ended) });
                 }
-                let error = probe.map_or_else(|| checks::error(&ended), |probe| checks::wrong(probe, &ended, &said));
+                let error = probe
+                    .map_or_else(|| checks::error(&ended), |probe| checks::wrong(probe, started_at, &ended, &said));
                 let refresh = check.filter(|_| error.is_none());
                 if let Some((plan, refresh)) = refresh.and_then(|plan| plan.refresh().map(|refresh| (plan, refresh)))
                     && let Some(running) = self.instances.get_mut(&refresh.run)
@@ -466,10 +467,12 @@ impl Keeper {
         }
     }
 
-    /// Stops the commands that users are running alongside a finished run.
+    /// Stops the commands that are running alongside a finished run, as the end of a PID namespace does. Health checks
+    /// end soon by themselves.
     fn end_beside(&mut self, run: RunId) {
         let now = Instant::now();
-        let is_beside = |one: &Instance| one.plan().probe().is_some_and(|probe| probe.is_handed && probe.run == run);
+        let is_beside =
+            |one: &Instance| one.plan().probe().is_some_and(|it| (it.is_handed || it.is_logged) && it.run == run);
         let beside = self.instances.iter_mut().filter(|(_, one)| is_beside(one) && one.is_alive());
         self.kills.extend(beside.filter_map(|(run, one)| Some((one.stop(now, HANDED_GRACE)?, *run))));
     }
