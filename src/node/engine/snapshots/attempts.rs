@@ -177,6 +177,12 @@ impl Attempts {
         self.open.iter().any(|run| run.instance() == instance && !matches!(run.stage, Stage::Straggling))
     }
 
+    /// Whether an open attempt takes a slot of a volume.
+    pub(super) fn has_slot(&self, volume: &VolumeId, slot: Wall) -> bool {
+        let mut of_slot = self.open.iter().filter(|run| run.report.cause == Cause::Slot(slot));
+        of_slot.any(|run| run.volumes.iter().any(|(id, _)| id == volume))
+    }
+
     pub(super) fn is_uploading(&self, id: SnapshotId) -> bool {
         self.open.iter().any(|run| run.id() == id && !run.uploads.pending.is_empty())
     }

@@ -69,7 +69,7 @@ impl Snapshots {
             let known = before.remove(&volume).filter(|known| known.slot == slot);
             let mut progress = known.unwrap_or(Progress { slot, attempts: 0, next: Next::Claim(now.mono) });
             if let Next::Claim(at) = progress.next {
-                if cluster.series(&me, &volume).iter().any(|it| it.cause == Cause::Slot(slot)) {
+                if cluster.has_taken(&volume, slot) {
                     progress.next = Next::Nothing;
                 } else if at <= now.mono && is_ready && self.is_free_for_slot(cluster, &volume, slot) {
                     due.entry((volume.instance.clone(), slot)).or_default().push(volume.clone());
@@ -124,12 +124,14 @@ impl Snapshots {
         }
     }
 
-    fn begin_slot(&mut self, cluster: &ClusterState, volumes: Vec<VolumeId>, slot: Wall, out: &mut Out) {
+    fn begin_slot(&mut self, cluster: &ClusterState, mut volumes: Vec<VolumeId>, slot: Wall, out: &mut Out) {
         self.advance_slot(&volumes, slot, |progress| {
             progress.attempts += 1;
             progress.next =
                 retry_after(progress.attempts).map_or(Next::Nothing, |it| Next::Claim(cluster.now.mono + it));
         });
+        // A node may have two claims open, as when a service is deleted and restored, and the ledger grants both.
+        volumes.retain(|volume| !self.attempts.has_slot(volume, slot) && !cluster.has_taken(volume, slot));
         let (id, at, cause) = (SnapshotId(out.rng.random()), cluster.now.wall, Cause::Slot(slot));
         self.accept(cluster, Order { id, volumes, to: Vec::new(), consistency: None, at, cause, is_full: false });
     }
@@ -142,6 +144,10 @@ impl Snapshots {
 }
 
 impl ClusterState {
+    fn has_taken(&self, volume: &VolumeId, slot: Wall) -> bool {
+        self.series(&self.me, volume).iter().any(|it| it.cause == Cause::Slot(slot))
+    }
+
     /// A first snapshot that stops the instance would surprise a user who has scheduled that for the night.
     fn needs_first_snapshot(&self, volume: &VolumeId) -> bool {
         self.backup_of(volume).is_some_and(|backup| backup.consistency != Consistency::Stop)

@@ -312,6 +312,21 @@ fn a_slot_is_not_taken_again_while_its_interrupted_snapshot_may_be_completed() {
 }
 
 #[test]
+fn a_slot_that_is_granted_twice_is_taken_once() {
+    use narun_ledger_core::command::Reply;
+    use narun_ledger_core::question::Answer;
+
+    let mut node = database("{schedule: '@hourly'}", "");
+    let (cluster, snapshots) = (&node.engine.cluster, &mut node.engine.components.snapshots);
+    let (granted, mut out) = (Answer::Applied { reply: Reply::Done, index: 1 }, Out::default());
+    for slot in [1, 1, 2] {
+        snapshots.backup_claimed(cluster, vec![volume()], Wall(slot), &granted, &mut out);
+    }
+    let causes: Vec<Cause> = snapshots.attempts.reported().iter().map(|it| it.cause).collect();
+    assert_eq!(causes, [1, 2].map(|slot| Cause::Slot(Wall(slot))));
+}
+
+#[test]
 fn a_node_takes_a_slot_of_its_own_volume_once_without_a_claim_even_if_it_restarts() {
     let mut node = database("{schedule: '@hourly', consistency: none}", PER_NODE);
     node.jump(Duration::from_secs(3_600));
