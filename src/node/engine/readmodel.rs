@@ -298,6 +298,12 @@ impl Engine {
             } else if let Some(why) = self.cluster.pre_deploy_obstacles(&service.name, instances) {
                 let hint = "it runs only on a node that may start the service; change that node, or deploy to another";
                 tell(&service.name, ProblemCode::NoNodeFits, format!("no node can run `preDeploy`: {why}"), hint);
+            } else if let Some(part) =
+                self.cluster.services.get(&service.name).filter(|it| self.cluster.is_awaited_nowhere(it))
+            {
+                let text =
+                    format!("its app waits for it, but no node can run it: {}", self.cluster.obstacles(part, None));
+                tell(&service.name, ProblemCode::NoNodeFits, text, "label a node, or deploy with other constraints");
             }
             if let Some(text) = self.cluster.missing_program(&service.name) {
                 tell(

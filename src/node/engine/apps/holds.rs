@@ -13,7 +13,7 @@ use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::Restart;
 use narun_spec::app::{Dependencies, needed_by, owner_name};
 
-use super::{App, Apps, stamp_of, undone};
+use super::{App, AppRev, Apps, stamp_of, undone};
 use crate::ClusterState;
 use crate::services::{Rev, Service};
 
@@ -102,6 +102,19 @@ impl ClusterState {
     fn started<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a InstanceReport> {
         let reported = self.reports.reports(&service.name).flat_map(|(_, report)| &report.instances);
         reported.filter(|one| one.run.is_some())
+    }
+
+    /// Whether a rollout waits for a part that is to run on every node that fits, while none does.
+    pub(crate) fn is_awaited_nowhere(&self, service: &Service) -> bool {
+        let is_awaited = |app: &App| {
+            let stamp = |rev: &AppRev| rev.revision.part(&service.name).map(|part| part.stamp);
+            let is_changed = stamp(&app.current).is_some_and(|it| app.healthy().next().and_then(stamp) != Some(it));
+            !app.current.is_completed && is_changed
+        };
+        self.assignments.get(&service.name).is_some_and(Vec::is_empty)
+            && service.wants_instances()
+            && self.apps.part_of(&service.name).and_then(|of| self.apps.get(&of.app)).is_some_and(is_awaited)
+            && self.eligible(service).next().is_none()
     }
 
     /// Whether a part has the revision that the app lists, and all its desired instances are ready.

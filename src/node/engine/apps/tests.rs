@@ -116,6 +116,18 @@ fn programs(node: &Node) -> Vec<String> {
     node.engine.view().services.iter().map(|it| it.current.spec.args.last().cloned().unwrap_or_default()).collect()
 }
 
+#[test]
+fn a_part_for_all_nodes_that_fits_none_is_a_problem() {
+    let mut cluster = SoloCluster::new(Node::founder());
+    for (tag, constraints, codes) in [("v1", "{labels: {zone: b}}", &[ProblemCode::NoNodeFits][..]), ("v2", "{}", &[])]
+    {
+        let web = format!("{{args: [web-VERSION], nodes: [{{name: all}}], constraints: {constraints}}}");
+        up(&mut cluster.node, request(tag, &format!("services: {{web: {web}}}"))).unwrap();
+        run(&mut cluster);
+        assert_eq!(cluster.node.problems().into_iter().map(|it| it.code).collect::<Vec<_>>(), codes);
+    }
+}
+
 const SHOP: &str = "preDeploy: [migrate, migrate-VERSION], services: {
     worker: {args: [worker-VERSION], source: worker},
     web: {args: [web-VERSION], dependsOn: db},
