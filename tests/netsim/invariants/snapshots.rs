@@ -29,7 +29,6 @@ impl Reported {
     pub(crate) fn check(&mut self, world: &World) {
         world.up().into_iter().for_each(|host| self.look_at(world, host));
         self.living.retain(|root, _| !self.deleted.contains(root));
-        let mut slots = BTreeSet::new();
         for snapshot in self.living.values() {
             // One that is in a bucket is complete before any node has all its blobs.
             let is_whole = !snapshot.on_nodes
@@ -38,20 +37,21 @@ impl Reported {
             world
                 .trace
                 .check(Check::SnapshotsAreWhole, is_whole, || format!("no host has all blobs of {}", snapshot.id));
-            if let Cause::Slot(slot) = snapshot.cause {
-                let is_first = slots.insert((&snapshot.volume, snapshot.node, slot));
-                world.trace.check(Check::OneSnapshotPerSlot, is_first, || format!("{} at {slot}", snapshot.volume));
-            }
         }
     }
 
     fn look_at(&mut self, world: &World, host: usize) {
         let (view, boot) = (world.view(host), world.hosts[host].boots);
-        let mut roots = BTreeSet::new();
+        let (mut roots, mut slots) = (BTreeSet::new(), BTreeSet::new());
         for it in &view.snapshots.all {
             let snapshot = &it.source.snapshot;
             roots.insert(snapshot.content.root);
             self.living.insert(snapshot.content.root, snapshot.clone());
+            // A snapshot that a crash has lost before it was durable is taken again, so only one view is compared.
+            if let Cause::Slot(slot) = snapshot.cause {
+                let is_first = slots.insert((&snapshot.volume, snapshot.node, slot));
+                world.trace.check(Check::OneSnapshotPerSlot, is_first, || format!("{} at {slot}", snapshot.volume));
+            }
             if it.source.holders.contains(&world.hosts[host].key) && !is_whole_on(world, host, snapshot) {
                 let what = format!("the holder n{host} lacks blobs of {}", snapshot.id);
                 world.trace.verdict(Check::SnapshotsAreWhole, Err(what));

@@ -141,15 +141,19 @@ impl History {
         self.asked.iter().any(|((_, kind), count)| *count > 0 && kinds.contains(kind))
     }
 
+    /// Like [`History::has_any`], for one subject.
+    pub(super) fn has_for(&self, subject: &str, kind: Kind) -> bool {
+        self.asked.get(&(subject.to_owned(), kind)).is_some_and(|count| *count > 0)
+    }
+
     /// Like [`History::has_any`], for a service or its app.
     pub(super) fn has(&self, service: &ServiceName, kinds: &[Kind]) -> bool {
         let app = team_of(service.as_str()).filter(|_| self.releases_of(service).any(|release| release.is_part));
-        let has = |subject: &str, kind| self.asked.get(&(subject.to_owned(), kind)).is_some_and(|count| *count > 0);
         // What happens to shared volumes happens to the parts that mount them.
         let shares = self.releases_of(service).any(|release| release.spec.shares_volumes());
         let owner = app.filter(|_| shares).map(|app| format!("{app}-shared"));
         let subjects: Vec<&str> = [service.as_str()].into_iter().chain(app).chain(owner.as_deref()).collect();
-        kinds.iter().any(|kind| subjects.iter().any(|subject| has(subject, *kind)))
+        kinds.iter().any(|kind| subjects.iter().any(|subject| self.has_for(subject, *kind)))
     }
 
     /// Whether all releases of a service are plain, and users have not disturbed it.

@@ -14,6 +14,7 @@ use narun_spec::image_volumes::is_of_image;
 
 use super::{Verdicts, verdict};
 use crate::invariants::Check;
+use crate::program::mark_in;
 use crate::search::faults::Fault;
 use crate::search::history::{History, Release};
 use crate::search::operations::Kind;
@@ -32,7 +33,9 @@ struct Store {
     copies: Vec<(usize, u64)>,
     /// A host that created the volume at about the same time, unknown to the host that these rows were written on.
     rival: Option<usize>,
-    /// The hosts that have listed the last copy, or the instance on its host.
+    /// The mark of the release that last started on it.
+    mark: String,
+    /// The hosts that have listed the last copy, or that release and the instance on its host.
     known_to: BTreeSet<usize>,
 }
 
@@ -104,7 +107,8 @@ impl Data {
                 }
             }
             copies.push(copy);
-            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, known_to });
+            self.stores
+                .insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark: run.mark(), known_to });
         }
     }
 
@@ -140,7 +144,7 @@ impl Data {
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
         }
-        for Store { volume, copies, known_to, .. } in self.stores.values_mut() {
+        for Store { volume, copies, mark, known_to, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
             let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
@@ -150,7 +154,11 @@ impl Data {
                 if is_of_image(&volume.name) {
                     return view.volumes.iter().any(|it| is_last(it) && it.is_marked);
                 }
-                view.volumes.iter().any(is_last) || view.instances_of(&volume.instance.service).iter().any(is_there)
+                let service = &volume.instance.service;
+                let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
+                view.volumes.iter().any(is_last)
+                    || (view.instances_of(service).iter().any(is_there)
+                        && revisions.any(|it| mark_in(&it.spec.args) == *mark))
             }));
         }
         for (id, Split { hosts, counts, is_reported }) in &mut self.split {

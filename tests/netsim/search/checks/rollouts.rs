@@ -45,7 +45,9 @@ pub(in crate::search) struct Rollouts {
     /// The releases of which an instance has started, and those of which one has run well.
     started: BTreeSet<(ServiceName, String)>,
     healthy: BTreeSet<(ServiceName, String)>,
-    /// Those of the latter that have passed their health checks, and whose programs do not fail later.
+    /// The values of the secrets with which they have run well.
+    healthy_values: BTreeSet<(ServiceName, String, Vec<String>)>,
+    /// Those of the healthy releases that have passed their health checks, and whose programs do not fail later.
     lasting: BTreeSet<(ServiceName, String)>,
     /// The runs that their nodes have shown as ready.
     ready: BTreeSet<RunId>,
@@ -102,6 +104,7 @@ impl Rollouts {
                 && (run.program != crate::program::Program::Sick || !is_checked())
             {
                 self.healthy.insert((run.service().clone(), run.mark()));
+                self.healthy_values.insert((run.service().clone(), run.mark(), run.values()));
                 // A keeper that hangs runs no health check, so the node may not know.
                 let is_known = self.ready.contains(&run.plan.run) || !is_checked();
                 if is_known && !matches!(run.program, crate::program::Program::Ends { code: 1.., .. }) {
@@ -142,11 +145,16 @@ impl Rollouts {
                         let mut all = view.apps.all.values().flat_map(|app| &app.history);
                         all.any(|it| it.revision.tag == *mark && it.outcome == AppOutcome::Superseded)
                     };
+                    // A part that was removed and added again starts anew.
+                    let deletions = service.history.iter().filter(|it| it.cause == "delete").map(|it| it.number);
+                    let added = deletions.fold(revision.origin, u32::max);
+                    let was_removed = |mark: &String| {
+                        let mut since = service.history.iter().filter(|it| it.number > added);
+                        added > 0 && since.all(|it| mark_in(&it.spec.args) != *mark)
+                    };
+                    let is_void = |mark| is_undone(mark) || has_lost(mark) || was_removed(mark);
                     let has_never_run = view.apps.owners.contains_key(&service.name)
-                        && self
-                            .lasting
-                            .iter()
-                            .all(|(name, mark)| *name != service.name || is_undone(mark) || has_lost(mark));
+                        && self.lasting.iter().all(|(name, mark)| *name != service.name || is_void(mark));
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
             }
@@ -203,7 +211,7 @@ fn is_pending_rollback(it: &AppRevisionView) -> bool {
 
 /// An instance of an automatic rollback gets the code and the secrets that its part ran before the failed `up`.
 fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run) -> Option<()> {
-    let Rollouts { healthy, lasting, .. } = rollouts;
+    let Rollouts { healthy, healthy_values, lasting, .. } = rollouts;
     let (view, service) = (world.view(run.host), run.service());
     let (failed, before) = history.before_up.get(team_of(service.as_str())?)?;
     let app = view.apps.all.get(&view.apps.owners.get(service)?.app)?;
@@ -234,6 +242,13 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         it.revision.part(service).is_some_and(has_code)
     };
     let mut listing = app.history.iter().filter(|it| it.id.number < failed.number && lists_code(it));
+    let lists_values = |it: &AppRevisionView| {
+        let has = |part: &Part| run.plan.secrets.iter().all(|own| part.secrets.get(&own.name) == Some(&own.version));
+        !matches!(it.outcome, AppOutcome::RolledBack(_)) && it.revision.part(service).is_some_and(has)
+    };
+    let numbers = |values: &[String]| -> Vec<Option<u64>> {
+        own_values(values).iter().map(|value| value.trim_start_matches(char::is_alphabetic).parse().ok()).collect()
+    };
     let has_failed = rollback.undoes.as_ref().is_some_and(|failure| failure.service == *service);
     let result = match () {
         // A new image that has started on its volumes is not downgraded.
@@ -265,6 +280,19 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
                 () => "",
             };
             Err(format!("{service} returns to {} instead of {mark}{cause}", run.mark()))
+        }
+        // Instances outlive the deletion of their secret, but its values do not.
+        () if own_values(&run.values()) != own_values(values)
+            && run.plan.secrets.iter().any(|it| history.has_for(it.name.as_str(), Kind::DeleteSecret)) =>
+        {
+            return None;
+        }
+        // Like later code, later values may have run on an instance that has been replaced since.
+        () if numbers(&run.values()) > numbers(values)
+            && healthy_values.contains(&(service.clone(), run.mark(), run.values()))
+            && listing.any(lists_values) =>
+        {
+            return None;
         }
         () if own_values(&run.values()) != own_values(values) => {
             Err(format!("{service} has the secrets {:?} instead of {:?}", run.values(), values))

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::traffic::{Action, Backend};
+use narun_engine::apps::view::AppOutcome;
 use narun_engine::certificates::ForProxy;
 use narun_engine::traffic::view::RouteState;
 use narun_engine::view::ServiceView;
@@ -48,7 +49,12 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         if can_run(scene, service) && is_open && has_certificate && !scene.view.services.iter().any(|it| is_other(it)) {
             verdicts.push(verdict(Check::RoutesServe, failure.is_ok(), what));
         } else if failure.is_err() {
+            // A rollout that waits for a node leaves the route with the part that it removes.
+            let app = scene.view.apps.owners.get(name).and_then(|of| scene.view.apps.all.get(&of.app));
+            let retiring = app.filter(|it| it.current.outcome == AppOutcome::RollingOut && !scene.is_whole);
+            let mut retiring = retiring.into_iter().flat_map(|app| &app.current.revision.retiring);
             let is_explained = scene.is_reported(name)
+                || retiring.any(|part| scene.view.service(part.as_str()).is_some_and(is_other))
                 || scene.problems.iter().any(|problem| problem.subject == route.host)
                 || (route.tls == Tls::Auto && scene.has_problem("ledger-unavailable"));
             verdicts.push(verdict(Check::RouteFailuresAreReported, is_explained, what));
