@@ -207,6 +207,7 @@ impl Editor<'_> {
                 true => {
                     (!it.current.spec.traffic.routes.is_empty()).then(|| "another part takes its volumes".to_owned())
                 }
+                false if volumes.hands_over(&part.service) => Some("another part takes a volume of it".to_owned()),
                 false => self.cluster().why_removed_at_once(&plan, it),
             });
             part.notes

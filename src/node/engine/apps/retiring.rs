@@ -56,7 +56,7 @@ impl ClusterState {
             let service = self.services.get(name).filter(|service| !service.current.revision.stopped);
             // Shared volumes change as a whole.
             let service = service.filter(|it| !it.current.spec.shares_volumes() || self.keeps_owner(plan));
-            service.is_some_and(|it| !volumes.is_succeeded(name) && self.why_removed_at_once(plan, it).is_none())
+            service.is_some_and(|it| !volumes.hands_over(name) && self.why_removed_at_once(plan, it).is_none())
         };
         let is_known = self.all_know("retiring parts", Feature::SafeDeploys).is_ok();
         plan.removed.iter().filter(|_| is_known).filter(stays).cloned().collect()

@@ -133,6 +133,15 @@ fn data_follows_renames_of_its_part_and_its_volume_and_returns_with_a_rollback()
 }
 
 #[test]
+fn a_renamed_part_gets_its_data_although_it_drops_another_volume() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data}, {path: cache, name: cache")).unwrap();
+    let renamed = Up { remove: [name("shop-db")].into(), ..request("v1", &database("pg", "renamedFrom: db,", "data")) };
+    up(&mut hosts.0[0].node, renamed).unwrap();
+    assert_eq!(hosts.run(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+#[test]
 fn a_replacement_starts_empty_only_on_request() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data")).unwrap();

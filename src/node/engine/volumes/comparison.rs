@@ -132,6 +132,11 @@ impl Comparison<'_> {
         own.peek().is_some() && own.all(|key| self.other_name(key, &self.after).is_some())
     }
 
+    /// Whether any volume of a service continues in another service, which waits until it is no longer in use.
+    pub(crate) fn hands_over(&self, name: &ServiceName) -> bool {
+        self.before.keys().any(|key| key.service == *name && self.other_name(key, &self.after).is_some())
+    }
+
     /// Refuses renames that cannot work, and unless `allows_empty`, what looks like a rename without `renamedFrom`.
     pub(crate) fn check(&self, cluster: &ClusterState, allows_empty: bool) -> Result<(), Refusal> {
         for key in self.after.keys() {
