@@ -145,14 +145,7 @@ impl Rollouts {
                         let mut all = view.apps.all.values().flat_map(|app| &app.history);
                         all.any(|it| it.revision.tag == *mark && it.outcome == AppOutcome::Superseded)
                     };
-                    // A part that was removed and added again starts anew.
-                    let deletions = service.history.iter().filter(|it| it.cause == "delete").map(|it| it.number);
-                    let added = deletions.fold(revision.origin, u32::max);
-                    let was_removed = |mark: &String| {
-                        let mut since = service.history.iter().filter(|it| it.number > added);
-                        added > 0 && since.all(|it| mark_in(&it.spec.args) != *mark)
-                    };
-                    let is_void = |mark| is_undone(mark) || has_lost(mark) || was_removed(mark);
+                    let is_void = |mark: &String| is_undone(mark) || has_lost(mark) || was_removed(service, mark);
                     let has_never_run = view.apps.owners.contains_key(&service.name)
                         && self.lasting.iter().all(|(name, mark)| *name != service.name || is_void(mark));
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
@@ -203,6 +196,18 @@ impl Rollouts {
             check_return(world, history, self, run);
         }
     }
+}
+
+/// Whether a service has had this code only before it was deleted and added again.
+fn was_removed(service: &ServiceView, mark: &str) -> bool {
+    let deletions = service.history.iter().filter(|it| it.cause == "delete").map(|it| it.number);
+    let added = deletions.fold(service.current.origin, u32::max);
+    added > 0
+        && service
+            .history
+            .iter()
+            .filter(|it| it.number >= added && it.cause != "delete")
+            .all(|it| mark_in(&it.spec.args) != mark)
 }
 
 fn is_pending_rollback(it: &AppRevisionView) -> bool {
@@ -268,6 +273,8 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         {
             return None;
         }
+        // The instances of a removed part were still stopping.
+        () if run.mark() != *mark && was_removed(shown, mark) => return None,
         // The user had already left the code that ran, with a rollback that the `up` replaced before it took effect.
         () if run.mark() != *mark && listing.any(is_pending_rollback) => return None,
         () if run.mark() != *mark => {
