@@ -47,7 +47,7 @@ impl Reported {
             let snapshot = &it.source.snapshot;
             roots.insert(snapshot.content.root);
             self.living.insert(snapshot.content.root, snapshot.clone());
-            // A snapshot that a crash has lost before it was durable is taken again, so only one view is compared.
+            // Compare within one view: a node repeats a snapshot that it lost in a crash before the commit.
             if let Cause::Slot(slot) = snapshot.cause {
                 let is_first = slots.insert((&snapshot.volume, snapshot.node, slot));
                 world.trace.check(Check::OneSnapshotPerSlot, is_first, || format!("{} at {slot}", snapshot.volume));

@@ -312,7 +312,7 @@ fn a_slot_is_not_taken_again_while_its_interrupted_snapshot_may_be_completed() {
 }
 
 #[test]
-fn a_slot_that_is_granted_twice_is_taken_once() {
+fn a_duplicate_grant_starts_no_second_snapshot() {
     use narun_ledger_core::command::Reply;
     use narun_ledger_core::question::Answer;
 
