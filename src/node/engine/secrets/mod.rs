@@ -23,6 +23,7 @@ use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::certificate::task::Sealed;
 use narun_crdt::document::Content as Document;
+use narun_crdt::revision::Revision;
 use narun_crdt::secret::{Reader, Sealing, Secret, SecretPin, SecretPins, sealed_name};
 use narun_ledger_core::survey::Survey;
 use narun_spec::{OnChange, ServiceSpec};
@@ -175,6 +176,15 @@ impl Secrets {
         let names = Some(spec).filter(|spec| spec.on_change == OnChange::Restart).map(ServiceSpec::secrets);
         let version = |name| self.version(name, pins).unwrap_or(0);
         names.into_iter().flatten().map(version).collect()
+    }
+
+    /// Whether any of those versions has changed since a revision was written.
+    pub(crate) fn has_followed(&self, spec: &ServiceSpec, revision: &Revision) -> bool {
+        let has_changed = |name| {
+            let pinned = revision.secrets.get(name).map_or(0, |pin| pin.version);
+            self.of.get(name).is_none_or(|secret| secret.updated >= revision.at && secret.version > pinned)
+        };
+        spec.on_change == OnChange::Restart && spec.secrets().into_iter().any(has_changed)
     }
 }
 
@@ -731,11 +741,12 @@ mod tests {
     use std::time::Duration;
 
     use narun_blobs_core::event::BlobEvent;
-    use narun_core::ids::NodeName;
+    use narun_core::ids::{BlobHash, NodeName};
     use narun_core::plan::LaunchPlan;
 
     use super::*;
     use crate::input::{Input, Request};
+    use crate::instances::supervisor::Predecessor;
     use crate::tests::{Node, exchange, two_nodes};
 
     fn new(name: &str) -> NewSecret {
@@ -772,6 +783,21 @@ mod tests {
     }
 
     const WEB: &str = "{name: web, tag: v1, env: [{name: PW, valueFromSecret: db}, {name: A, value: b}]}";
+
+    #[test]
+    fn an_unknown_launch_hash_belongs_to_a_revision_only_after_its_secret_has_changed() {
+        let mut node = Node::founder();
+        store(&mut node, new("db"), 9).unwrap();
+        node.wait(Duration::from_secs(1));
+        node.deploy(&WEB.replace("tag: v1", "tag: v1, onChange: restart")).unwrap();
+        let is_credited = |node: &Node| {
+            let start = Predecessor { launch_hash: BlobHash([7; 32]), revision: Some(1) };
+            node.engine.cluster.services.get(&ServiceName::new("web").unwrap()).unwrap().revision_of(start).is_some()
+        };
+        assert!(!is_credited(&node));
+        store(&mut node, new("db"), 8).unwrap();
+        assert!(is_credited(&node));
+    }
 
     #[test]
     fn a_program_is_given_the_newest_value_and_its_plan_has_none() {

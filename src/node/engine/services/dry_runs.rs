@@ -258,6 +258,7 @@ fn service_of(revision: &Revision) -> Option<Service> {
     let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
     let current = Rev {
         is_released: false,
+        has_other_hashes: false,
         owner: None,
         id: RevisionId { number: revision.number, hash: [0; 4] },
         launch_hash: revision.launch_hash(&spec, &revision.files, &[]),

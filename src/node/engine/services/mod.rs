@@ -53,6 +53,8 @@ pub struct Rev {
     pub files: Vec<Pinned>,
     /// The hash under which an instance must have been started to satisfy this revision.
     pub launch_hash: BlobHash,
+    /// Whether a secret or a file has changed the launch hash since the revision was written.
+    pub(crate) has_other_hashes: bool,
     /// The hash of what the revision runs. Unlike the launch hash, it ignores restarts and `secret set`.
     pub content_hash: BlobHash,
     pub status: RevisionStatus,
@@ -70,8 +72,10 @@ impl Rev {
         // With a live `onChange`, running instances get new files and need not be replaced.
         let hashed = if spec.on_change.is_live() { &[][..] } else { &files };
         let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec, &revision.secrets));
+        let has_other_files = !hashed.is_empty() && files != revision.files;
         Some(Self {
             id,
+            has_other_hashes: has_other_files || secrets.has_followed(&spec, &revision),
             content_hash: revision.content_hash(&spec, &files),
             revision,
             spec: Arc::new(spec),

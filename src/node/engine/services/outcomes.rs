@@ -95,20 +95,18 @@ impl<'a> Outcomes<'a> {
 }
 
 impl Service {
-    /// The revision that a start belongs to. A new value of a secret or a file changes the launch hashes of all
-    /// revisions that use it, and only the number identifies the revision then. For other revisions, an unknown hash
-    /// belongs to a concurrent revision with the same number.
+    /// The revision that a start belongs to. A new value of a secret or a file changes the launch hashes of the
+    /// revisions that follow it, and only the number identifies the revision then. For other revisions, an unknown
+    /// hash belongs to a concurrent revision with the same number.
     pub(crate) fn revision_of(&self, start: Predecessor) -> Option<&Rev> {
         let by_hash = || self.history.iter().filter(move |rev| rev.launch_hash == start.launch_hash);
         let has_won = |rev: &&Rev| rev.status != RevisionStatus::Superseded;
-        let can_change = |rev: &&Rev| !rev.files.is_empty() || !rev.spec.secrets().is_empty();
+        let changed = || self.history.iter().filter(has_won).filter(|rev| rev.has_other_hashes);
         by_hash()
             .filter(has_won)
             .find(|rev| start.revision.is_none_or(|number| rev.id.number <= number))
             .or_else(|| by_hash().next_back())
-            .or_else(|| {
-                self.history.iter().filter(has_won).filter(can_change).find(|rev| Some(rev.id.number) == start.revision)
-            })
+            .or_else(|| changed().find(|rev| Some(rev.id.number) == start.revision))
     }
 }
 
