@@ -352,6 +352,41 @@ fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has
 }
 
 #[test]
+fn a_failure_does_not_start_an_added_part_with_a_volume_before_its_migration() {
+    let file = |more: &str| {
+        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";
+        format!("preDeploy: [migrate, migrate-VERSION], services: {{{web}, {more}}}")
+    };
+    let added = file("new: {args: [new-VERSION], volumes: [{name: v, path: v}]}");
+    let mut shop = Shop::new();
+    shop.deploy("v1", &file(""), None);
+    shop.up("slow", &added, None);
+    assert_eq!(shop.run_for(10), ["-queue-v1", "queue-slow", "migrate-slow"]);
+    shop.up("bad", &added, None);
+    shop.run();
+    let running: Vec<&str> = shop.running.values().map(String::as_str).filter(|it| *it != "migrate-slow").collect();
+    assert_eq!(BTreeSet::from_iter(running), ["queue-slow", "web-v1"].into());
+}
+
+#[test]
+fn a_failure_returns_the_former_part_if_the_migration_of_a_rename_has_not_ended() {
+    let file = |key: &str, more: &str| {
+        let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";
+        let part = format!("{key}: {{args: [{key}-VERSION], volumes: [{{name: v, path: v}}], {more}}}");
+        format!("preDeploy: [migrate, migrate-VERSION], services: {{{web}, {part}}}")
+    };
+    let mut shop = Shop::new();
+    shop.deploy("v1", &file("old", ""), None);
+    shop.up("slow", &file("new", "renamedFrom: old"), None);
+    shop.run_for(10);
+    shop.up("bad", &file("new", "renamedFrom: old"), None);
+    shop.run();
+    let view = shop.cluster.node.engine.view();
+    let tags: Vec<_> = view.services.iter().map(|it| format!("{} {}", it.name, it.current.spec.tag)).collect();
+    assert_eq!(tags, ["shop-old v1", "shop-queue slow", "shop-web v1"]);
+}
+
+#[test]
 fn a_failure_leaves_a_removed_part_at_the_incomplete_revision_that_it_ran() {
     let file = |more: &str| {
         let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";

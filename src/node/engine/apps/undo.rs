@@ -3,6 +3,7 @@
 //! That is usually the last healthy revision. A later one can have taken effect without completing, as when the node of
 //! one part is down. Its parts that have run then count, and the others return to an earlier revision that has.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use narun_crdt::app::{AppRevision, Failure, Part};
@@ -87,22 +88,34 @@ impl ClusterState {
         if healthy.is_none() && !last.revision.parts.iter().any(is_replaced) {
             return None;
         }
+        // The owner of shared volumes runs nothing, and must fit the parts that mount them.
+        let is_owner = |part: &Part| self.services.get(&part.service).is_some_and(|it| it.owns_shared_volumes());
         let running = |part: &Part| {
-            // The owner of shared volumes runs nothing, and must fit the parts that mount them.
-            let is_owner = self.services.get(&part.service).is_some_and(|service| service.owns_shared_volumes());
-            let entry = ran(part).or_else(|| in_healthy(part)).filter(|_| !is_owner).unwrap_or(part);
+            let entry = ran(part).or_else(|| in_healthy(part)).filter(|_| !is_owner(part)).unwrap_or(part);
             Part { stamp: entry.stamp, revision: entry.revision, secrets: entry.secrets.clone(), ..part.clone() }
         };
         let mut revision = AppRevision::clone(&last.revision);
         revision.parts = last.revision.parts.iter().map(running).collect();
-        // A rollback runs no migration, so the parts that were added with one that has not run must not start. Those
-        // with volumes stay, and the parts that the revision has removed return.
+        // A rollback runs no migration, so the parts that were added with one that has not run must not start. The
+        // parts that the revision has removed or renamed return.
         if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
-            let has_data = |part: &Part| self.revision_for(part).is_some_and(|rev| rev.spec.has_volumes());
-            revision.parts.retain(|part| ran(part).is_some() || in_healthy(part).is_some() || has_data(part));
+            let has_served = |part: &&Part| ran(part).or_else(|| in_healthy(part)).is_some();
+            let earlier = || incomplete.iter().copied().chain(healthy).flat_map(|rev| &rev.revision.parts);
+            let removed = || earlier().filter(|part| last.revision.part(&part.service).is_none());
+            let instead = |part| -> Option<&Part> {
+                if has_served(&part) || is_owner(part) {
+                    return Some(part);
+                }
+                let related = self.renames.related(&part.service);
+                // Volumes that it has taken over must have a part.
+                let holder = related.iter().any(|other| *other != part.service).then_some(part);
+                removed().filter(has_served).find(|former| related.contains(&former.service)).or(holder)
+            };
+            let parts = last.revision.parts.iter().filter_map(instead);
+            let parts = parts.chain(retiring(last).into_iter().filter(has_served));
+            let mut seen = BTreeSet::new();
+            revision.parts = parts.filter(|part| seen.insert(&part.service)).map(running).collect();
             revision.retiring.clear();
-            let served = retiring(last).into_iter().filter(|part| ran(part).or_else(|| in_healthy(part)).is_some());
-            revision.parts.extend(served.map(running));
             let names: Vec<_> = revision.parts.iter().map(|part| part.name.clone()).collect();
             revision.parts.iter_mut().for_each(|part| part.depends_on.retain(|name| names.contains(name)));
         }
