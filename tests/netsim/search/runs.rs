@@ -70,14 +70,15 @@ impl Runs {
         self.0.values().filter(move |run| run.is_instance() && run.service() == service)
     }
 
-    /// What each service runs, if all its instances run the same, and have done so for a while.
-    pub(super) fn steady(&self) -> Running {
+    /// What each service runs, if all its instances run the same, have done so for a while, and one of them is on a
+    /// host that `is_known` selects.
+    pub(super) fn steady(&self, is_known: impl Fn(usize) -> bool) -> Running {
         let of_service = |run: &Run| {
             let same = (run.mark(), run.values());
             let is_same =
                 |other: &Run| other.is_steady() && other.program.serves() && (other.mark(), other.values()) == same;
             self.instances(run.service()).all(is_same).then(|| (run.service().clone(), same))
         };
-        self.0.values().filter(|run| run.is_instance()).filter_map(of_service).collect()
+        self.0.values().filter(|run| run.is_instance() && is_known(run.host)).filter_map(of_service).collect()
     }
 }

@@ -6,6 +6,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_engine::view::NodeStatus;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::task::JoinHandle;
@@ -139,6 +140,10 @@ impl Story {
             has_wrong_clock: host.clock.ahead_ms().abs() > 1_000,
             node: world.runs(number).then(|| Operator::at(world, number)),
         };
+        let is_up = |other: usize| {
+            let view = world.view(host);
+            view.nodes.iter().any(|node| node.key == world.hosts[other].key && node.status == NodeStatus::Alive)
+        };
         world.runs(host).then(|| User {
             stream,
             setup: self.setup.clone(),
@@ -151,7 +156,7 @@ impl Story {
             token: None,
             name: None,
             careful: None,
-            running: self.runs.steady(),
+            running: self.runs.steady(is_up),
             label: "repair".to_owned(),
         })
     }

@@ -143,7 +143,9 @@ impl Rollouts {
                     let is_undone = |mark: &String| undone.is_some_and(|it| mark_in(&it.spec.args) == *mark);
                     let has_lost = |mark: &String| {
                         let mut all = view.apps.all.values().flat_map(|app| &app.history);
-                        all.any(|it| it.revision.tag == *mark && it.outcome == AppOutcome::Superseded)
+                        let is_over =
+                            |it: &AppOutcome| matches!(it, AppOutcome::Superseded | AppOutcome::RolledBack(_));
+                        all.any(|it| it.revision.tag == *mark && is_over(&it.outcome))
                     };
                     let is_void = |mark: &String| is_undone(mark) || has_lost(mark) || was_removed(service, mark);
                     let has_never_run = view.apps.owners.contains_key(&service.name)
@@ -277,17 +279,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         () if run.mark() != *mark && was_removed(shown, mark) => return None,
         // The user had already left the code that ran, with a rollback that the `up` replaced before it took effect.
         () if run.mark() != *mark && listing.any(is_pending_rollback) => return None,
-        () if run.mark() != *mark => {
-            let is_incomplete = |it: &AppRevisionView| it.revision.tag == *mark && it.outcome != AppOutcome::Healthy;
-            let cause = match () {
-                () if app.history.iter().any(is_incomplete) => ", whose revision had not completed",
-                () if history.had_fault(|fault| matches!(fault, Fault::Partition(_))) => {
-                    ", whose revision had not completed on both sides of a partition"
-                }
-                () => "",
-            };
-            Err(format!("{service} returns to {} instead of {mark}{cause}", run.mark()))
-        }
+        () if run.mark() != *mark => Err(format!("{service} returns to {} instead of {mark}", run.mark())),
         // Instances outlive the deletion of their secret, but its values do not.
         () if own_values(&run.values()) != own_values(values)
             && run.plan.secrets.iter().any(|it| history.has_for(it.name.as_str(), Kind::DeleteSecret)) =>
