@@ -142,6 +142,16 @@ fn a_renamed_part_gets_its_data_although_it_drops_another_volume() {
 }
 
 #[test]
+fn a_part_takes_over_a_volume_that_a_running_part_has_dropped() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    let db = format!("db: {{nodes: [{{name: n{}}}]}}", hosts.home() + 1);
+    hosts.up(&format!("services: {{{db}}}")).unwrap();
+    let both = format!("services: {{{db}, pg: {{volumes: [{{path: data, name: data, renamedFrom: db/data}}]}}}}");
+    assert_eq!(hosts.up(&both).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+#[test]
 fn a_replacement_starts_empty_only_on_request() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data")).unwrap();

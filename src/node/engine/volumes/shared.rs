@@ -122,6 +122,19 @@ impl ClusterState {
         })
     }
 
+    /// Whether a volume's service no longer declares it, and all its processes on this node have started without it.
+    pub(super) fn is_dropped_here(&self, id: &VolumeId) -> bool {
+        let name = &id.instance.service;
+        let Some(service) = self.services.get(name).filter(|it| !it.owns_shared_volumes()) else { return false };
+        let others = self.renames.other_ids(id);
+        let names = || others.iter().filter(|it| it.instance.service == *name).chain([id]).map(|it| &it.name);
+        let lacks = |rev: &Rev| rev.spec.volumes.iter().all(|volume| names().all(|name| *name != volume.name));
+        let has_started_without = |hash| service.history.iter().find(|rev| rev.launch_hash == hash).is_some_and(lacks);
+        lacks(&service.current)
+            && !self.runs.has_attempts(name)
+            && self.instances.launch_hashes(name).all(has_started_without)
+    }
+
     fn is_mounted_here(
         &self,
         InstanceId { service, index }: &InstanceId,
