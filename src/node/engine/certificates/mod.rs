@@ -286,8 +286,8 @@ impl Certificates {
     }
 
     fn settle_issuer_lease(&mut self, cluster: &ClusterState, out: &mut Out) {
-        let has_orders = cluster.certificates.has_https && cluster.certificates.ordered().next().is_some();
-        let has_work = has_orders || !cluster.certificates.records.is_empty() || !cluster.unused_keys().is_empty();
+        let has_work =
+            cluster.needs_issuer() || !cluster.certificates.records.is_empty() || !cluster.unused_keys().is_empty();
         if std::mem::replace(&mut self.has_work, has_work) || has_work {
             out.mutate(Mutation::UpdateLease(issuer_lease()));
         }
@@ -307,6 +307,11 @@ impl Certificates {
 }
 
 impl ClusterState {
+    /// Whether a route has, or needs, a certificate from the CA.
+    pub(crate) fn needs_issuer(&self) -> bool {
+        self.certificates.has_https && self.certificates.ordered().next().is_some()
+    }
+
     /// Without ingress there is only something to delete, which any node can do.
     fn possible_issuers(&self) -> impl Iterator<Item = NodeKey> {
         let ingress = &self.certificates.ingress;

@@ -21,7 +21,9 @@ use super::view::CertificateState;
 use crate::effect::Response;
 use crate::input::{Deploy, NewSecret, NewToken, Request, SealedSecret};
 use crate::requests::Answer;
+use crate::solo_cluster::SoloCluster;
 use crate::tests::Node;
+use crate::view::ProblemCode;
 use ca::error;
 use world::World;
 
@@ -99,6 +101,21 @@ fn a_host_gets_one_certificate_whenever_the_issuer_dies() {
         assert_eq!(world.problems(), [""; 0], "seed {seed}");
     }
     assert!(resumed > 0, "no seed has killed the issuer in mid-order");
+}
+
+#[test]
+fn a_silent_ledger_is_a_problem_once_a_route_needs_a_certificate() {
+    let mut world = World::new(0, &[true]);
+    world.deploy(&format!("{{host: {HOST}, tls: off}}")).unwrap();
+    let mut solo = SoloCluster::new(std::mem::replace(world.node(), Node::founder()));
+    let is_reported = |solo: &mut SoloCluster| {
+        solo.wait(20 * SECOND);
+        solo.node.problems().iter().any(|problem| problem.code == ProblemCode::NoSlotFires)
+    };
+    solo.is_dark = true;
+    assert!(!is_reported(&mut solo));
+    solo.node.deploy(&format!("{{name: web, tag: v2, ports: [{{name: http}}], routes: [{{host: {HOST}}}]}}")).unwrap();
+    assert!(is_reported(&mut solo));
 }
 
 #[test]

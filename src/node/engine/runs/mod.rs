@@ -464,6 +464,8 @@ impl ClusterState {
             "no cron slot fires from this node"
         } else if self.services.iter().any(|it| it.wants_instances() && needs_ledger(&it.current.spec)) {
             "singletons, `preDeploy` commands and scheduled snapshots cannot run on this node"
+        } else if self.needs_issuer() {
+            "certificates cannot be ordered or renewed"
         } else {
             return None;
         };
