@@ -202,6 +202,32 @@ fn a_failover_skips_a_snapshot_that_was_taken_without_the_declared_pause() {
 }
 
 #[test]
+fn a_volume_that_is_declared_again_during_a_failover_does_not_start_empty() {
+    let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
+    with_backups("a_volume_that_is_declared_again", "*/10 * * * * *", failover, async |world, home, other| {
+        let volumes = world.view(other).service("db").unwrap().current.spec.volumes.clone();
+        let without = || Deployment { failover, volumes: volumes.clone(), ..Deployment::new("db", "m2", anywhere(1)) };
+        let with = || {
+            let mut with = without().volume("wal");
+            with.volumes[1].backup.clone_from(&volumes[0].backup);
+            with
+        };
+        for deployment in [with(), without()] {
+            deployed(world, other, deployment).await;
+            world.run_for(Duration::from_secs(30)).await;
+        }
+        world.kill(home).await;
+        while transfers(world, other, TransferRequest::List).await.unwrap().is_empty() {
+            world.run_for(Duration::from_millis(20)).await;
+        }
+        deployed(world, other, with()).await;
+        watch(world, Duration::from_secs(30), |world| assert!(hosts(world).is_empty())).await;
+        let problems = world.view(other).problems.clone();
+        assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::VolumeMissing), "{problems:?}");
+    });
+}
+
+#[test]
 fn a_failover_waits_if_its_snapshot_is_too_old() {
     let failover = Some(Failover { after_seconds: 10, max_age_seconds: Some(40) });
     with_backups("a_failover_waits_if", "0 0 29 2 *", failover, async |world, home, other| {

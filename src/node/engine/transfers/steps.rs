@@ -139,8 +139,12 @@ impl Transfers {
         let (is_source, is_destination) = (open.from == Some(cluster.me), open.to == cluster.me);
         if open.stage < Stage::Switched {
             cluster.check_transfer(instance, open)?;
-            if let Some(from) = open.from.filter(|from| open.kind == Kind::Failover && cluster.is_up(from)) {
-                let reason = Some(format!("`{}` has returned", cluster.shown(&from)));
+            // An earlier failover from the same node may have finished out of this node's reach.
+            let bound = cluster.services.get(&instance.service).into_iter().flat_map(|it| cluster.transferred(it));
+            let bound = bound.filter(|(index, _)| *index == instance.index).map(|(_, node)| node);
+            let mut homes = open.from.into_iter().chain(bound);
+            if let Some(home) = homes.find(|home| open.kind == Kind::Failover && cluster.is_up(home)) {
+                let reason = Some(format!("`{}` has returned", cluster.shown(&home)));
                 return Ok(Some(Transfer { reason, ..next(Stage::Cancelled) }));
             }
         }
@@ -348,7 +352,8 @@ impl ClusterState {
         }
     }
 
-    /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay.
+    /// The volumes that a finished transfer leaves on its source. Those that the service no longer mounts stay, and so
+    /// do those that it has declared again since the transfer began without them.
     fn left_behind(&self, instance: &InstanceId, done: &Transfer) -> BTreeSet<Replaced> {
         let Some((from, service)) = done.from.filter(|from| *from != done.to).zip(self.services.get(&instance.service))
         else {
@@ -356,9 +361,14 @@ impl ClusterState {
         };
         let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
         let kept_as = is_newer.then_some(self.now.wall);
+        let then = service.line().find(|rev| rev.revision.at <= done.started).unwrap_or(&service.current);
+        let declared = then.spec.volumes.iter().map(|volume| &volume.name);
+        let covered: BTreeSet<_> = declared.chain(done.sources.iter().map(|source| &source.volume)).collect();
+        let is_covered =
+            |id: &VolumeId| self.renames.other_ids(id).iter().chain([id]).any(|it| covered.contains(&it.name));
         let volumes = self
             .volumes_in_use(service)
-            .filter(|(node, held)| **node == from && held.id.instance.index == instance.index);
+            .filter(|(node, held)| **node == from && held.id.instance.index == instance.index && is_covered(&held.id));
         volumes.map(|(_, held)| Replaced { node: from, volume: held.clone(), kept_as }).collect()
     }
 
