@@ -42,6 +42,8 @@ pub(crate) struct Spec {
     pub(crate) is_suspended: bool,
     /// Whether a node may have been ineligible for a while, during which it has no slots of its own.
     pub(crate) had_drains: bool,
+    /// Whether a node has tried to leave. It starts no runs until that is refused.
+    pub(crate) had_leave: bool,
 }
 
 /// Slot counts by outcome.
@@ -257,7 +259,8 @@ impl Audit<'_> {
             Fate::Gap(GapReason::Missed | GapReason::CaughtUp(_)) => {
                 tally.missed += 1;
                 // A slot behind a backlog may miss its deadline without any fault.
-                let is_due = self.backlog().is_none() && !self.was_blocked(slot);
+                let may_have_left = self.host.is_some() && self.spec.had_leave;
+                let is_due = self.backlog().is_none() && !self.was_blocked(slot) && !may_have_left;
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());
                 }

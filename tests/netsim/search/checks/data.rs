@@ -220,16 +220,14 @@ fn judge_empty(
         store.copies.last().is_some_and(|(host, _)| history.departing.contains(host) || !world.is_member(*host));
     // The data is still mounted, at another path.
     let has_moved = run.plan.volumes.iter().any(|it| it.id == store.volume && it.id != *id);
-    if was_asked
-        || has_moved
-        || was_warned
-        || (was_left && !(release.spec.failover.is_some() && world.runs(run.host) && has_snapshot()))
-    {
+    let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));
+    // A volume that is declared again is a new one, for which nothing fails over.
+    let fails_over = release.spec.failover.is_some() && !was_dropped && world.runs(run.host) && has_snapshot();
+    if was_asked || has_moved || was_warned || (was_left && !fails_over) {
         return Ok(());
     }
     let has_vanished = history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
     let is_new_here = store.copies.iter().all(|(host, _)| *host != run.host);
-    let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));
     let cause = match () {
         () if id.instance.service != store.volume.instance.service => format!(", after {} was renamed", services[1]),
         () if id.name != store.volume.name => format!(", in place of the volume `{}`", store.volume.name),

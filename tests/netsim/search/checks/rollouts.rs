@@ -47,7 +47,7 @@ pub(in crate::search) struct Rollouts {
     healthy: BTreeSet<(ServiceName, String)>,
     /// The values of the secrets with which they have run well.
     healthy_values: BTreeSet<(ServiceName, String, Vec<String>)>,
-    /// Those of the healthy releases that have passed their health checks, and whose programs do not fail later.
+    /// Those of the healthy releases that have become ready, and whose programs do not fail later.
     lasting: BTreeSet<(ServiceName, String)>,
     /// The runs that their nodes have shown as ready.
     ready: BTreeSet<RunId>,
@@ -105,11 +105,14 @@ impl Rollouts {
             {
                 self.healthy.insert((run.service().clone(), run.mark()));
                 self.healthy_values.insert((run.service().clone(), run.mark(), run.values()));
-                // A keeper that hangs runs no health check, so the node may not know.
-                let is_known = self.ready.contains(&run.plan.run) || !is_checked();
-                if is_known && !matches!(run.program, crate::program::Program::Ends { code: 1.., .. }) {
-                    self.lasting.insert((run.service().clone(), run.mark()));
-                }
+            }
+            // Without a health check, a run is ready after a second. A keeper that hangs runs no check.
+            if run.since.elapsed() < 4 * HEALTHY_AFTER
+                && self.ready.contains(&run.plan.run)
+                && (run.since.elapsed() < 2 * HEALTHY_AFTER || !is_checked())
+                && !matches!(run.program, crate::program::Program::Ends { code: 1.., .. })
+            {
+                self.lasting.insert((run.service().clone(), run.mark()));
             }
         }
         world.up().into_iter().for_each(|host| self.check_view(world, history, host));
@@ -147,7 +150,12 @@ impl Rollouts {
                             |it: &AppOutcome| matches!(it, AppOutcome::Superseded | AppOutcome::RolledBack(_));
                         all.any(|it| it.revision.tag == *mark && is_over(&it.outcome))
                     };
-                    let is_void = |mark: &String| is_undone(mark) || has_lost(mark) || was_removed(service, mark);
+                    let is_retained = |mark: &String| {
+                        view.apps.all.values().flat_map(|app| &app.history).any(|it| lists(it, service, mark))
+                    };
+                    let is_void = |mark: &String| {
+                        is_undone(mark) || has_lost(mark) || !is_retained(mark) || was_removed(service, mark)
+                    };
                     let has_never_run = view.apps.owners.contains_key(&service.name)
                         && self.lasting.iter().all(|(name, mark)| *name != service.name || is_void(mark));
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
@@ -212,8 +220,15 @@ fn was_removed(service: &ServiceView, mark: &str) -> bool {
             .all(|it| mark_in(&it.spec.args) != mark)
 }
 
+/// Whether a revision of an app gives a service this code.
+fn lists(revision: &AppRevisionView, service: &ServiceView, mark: &str) -> bool {
+    let has_code =
+        |part: &Part| service.history.iter().any(|of| of.number == part.revision && mark_in(&of.spec.args) == mark);
+    revision.revision.part(&service.name).is_some_and(has_code)
+}
+
 fn is_pending_rollback(it: &AppRevisionView) -> bool {
-    it.revision.cause == ROLLBACK && it.revision.undoes.is_none() && it.outcome != AppOutcome::Healthy
+    it.revision.cause == ROLLBACK && it.outcome != AppOutcome::Healthy
 }
 
 /// An instance of an automatic rollback gets the code and the secrets that its part ran before the failed `up`.
@@ -242,13 +257,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
     let is_kept = undone.part(service).is_some_and(|it| it.stamp == part.stamp);
     let shown = view.service(service.as_str())?;
     let spec = &shown.current.spec;
-    let lists_code = |it: &AppRevisionView| {
-        let has_code = |part: &Part| {
-            shown.history.iter().any(|of| of.number == part.revision && mark_in(&of.spec.args) == run.mark())
-        };
-        it.revision.part(service).is_some_and(has_code)
-    };
-    let mut listing = app.history.iter().filter(|it| it.id.number < failed.number && lists_code(it));
+    let mut listing = app.history.iter().filter(|it| it.id.number < failed.number && lists(it, shown, &run.mark()));
     let lists_values = |it: &AppRevisionView| {
         let has = |part: &Part| run.plan.secrets.iter().all(|own| part.secrets.get(&own.name) == Some(&own.version));
         !matches!(it.outcome, AppOutcome::RolledBack(_)) && it.revision.part(service).is_some_and(has)
@@ -277,7 +286,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         }
         // The instances of a removed part were still stopping.
         () if run.mark() != *mark && was_removed(shown, mark) => return None,
-        // The user had already left the code that ran, with a rollback that the `up` replaced before it took effect.
+        // The app had already left the code that ran, with a rollback that the `up` replaced before it took effect.
         () if run.mark() != *mark && listing.any(is_pending_rollback) => return None,
         () if run.mark() != *mark => Err(format!("{service} returns to {} instead of {mark}", run.mark())),
         // Instances outlive the deletion of their secret, but its values do not.
