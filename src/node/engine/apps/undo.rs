@@ -66,61 +66,29 @@ impl ClusterState {
         let earlier = app.line().skip(1).take_while(|rev| !rev.revision.parts.is_empty());
         let healthy = app.healthy().next();
         let earlier = earlier.take_while(|rev| healthy.is_none_or(|healthy| healthy.id != rev.id));
-        let incomplete: Vec<&AppRev> = earlier.filter(|rev| app.undone_for(rev).is_none()).collect();
-        let in_healthy = |part: &Part| healthy?.revision.part(&part.service);
-        let ran = |part: &Part| {
-            let mut entries = incomplete.iter().filter_map(|rev| Some((*rev, rev.revision.part(&part.service)?)));
-            entries.find(|(rev, entry)| self.has_run(rev, entry)).map(|(_, entry)| entry)
+        let incomplete = earlier.filter(|rev| app.undone_for(rev).is_none()).collect();
+        let past = Past { cluster: self, incomplete, healthy };
+        let is_later = |part: &Part| {
+            past.ran(part).is_some_and(|ran| past.in_healthy(part).is_none_or(|it| it.stamp != ran.stamp))
         };
-        let is_later =
-            |part: &Part| ran(part).is_some_and(|ran| in_healthy(part).is_none_or(|it| it.stamp != ran.stamp));
-        let retiring = |of: &AppRev| -> Vec<&Part> {
-            let entry = |service| incomplete.iter().copied().chain(healthy).find_map(|rev| rev.revision.part(service));
-            of.revision.retiring.iter().filter_map(entry).collect()
-        };
-        let has_later = |last: &&&AppRev| last.revision.parts.iter().chain(retiring(last)).any(is_later);
-        let Some(last) = incomplete.first().filter(has_later) else {
+        let has_later = |last: &&&AppRev| last.revision.parts.iter().chain(past.retiring(last)).any(is_later);
+        let Some(last) = past.incomplete.first().filter(has_later) else {
             return healthy.cloned();
         };
         let current = |part: &Part| app.current.revision.part(&part.service);
         let is_replaced =
-            |part: &Part| ran(part).is_some_and(|ran| current(part).is_none_or(|it| it.stamp != ran.stamp));
+            |part: &Part| past.ran(part).is_some_and(|ran| current(part).is_none_or(|it| it.stamp != ran.stamp));
         if healthy.is_none() && !last.revision.parts.iter().any(is_replaced) {
             return None;
         }
-        // The owner of shared volumes runs nothing, and must fit the parts that mount them.
-        let is_owner = |part: &Part| self.services.get(&part.service).is_some_and(|it| it.owns_shared_volumes());
-        let running = |part: &Part| {
-            let entry = ran(part).or_else(|| in_healthy(part)).filter(|_| !is_owner(part)).unwrap_or(part);
-            Part { stamp: entry.stamp, revision: entry.revision, secrets: entry.secrets.clone(), ..part.clone() }
-        };
         let mut revision = AppRevision::clone(&last.revision);
-        revision.parts = last.revision.parts.iter().map(running).collect();
-        // A rollback runs no migration, so the parts that were added with one that has not run must not start. The
-        // parts that the revision has removed or renamed return.
         if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
-            let has_served = |part: &&Part| ran(part).or_else(|| in_healthy(part)).is_some();
-            let earlier = || incomplete.iter().copied().chain(healthy).flat_map(|rev| &rev.revision.parts);
-            let removed = || earlier().filter(|part| last.revision.part(&part.service).is_none());
-            let instead = |part| -> Option<&Part> {
-                if has_served(&part) || is_owner(part) {
-                    return Some(part);
-                }
-                let related = self.renames.related(&part.service);
-                // Volumes that it has taken over must have a part.
-                let holder = related.iter().any(|other| *other != part.service).then_some(part);
-                removed().filter(has_served).find(|former| related.contains(&former.service)).or(holder)
-            };
-            let parts = last.revision.parts.iter().filter_map(instead);
-            let parts = parts.chain(retiring(last).into_iter().filter(has_served));
-            let mut seen = BTreeSet::new();
-            revision.parts = parts.filter(|part| seen.insert(&part.service)).map(running).collect();
+            revision.parts = past.before_migration(last);
             revision.retiring.clear();
-            let names: Vec<_> = revision.parts.iter().map(|part| part.name.clone()).collect();
-            revision.parts.iter_mut().for_each(|part| part.depends_on.retain(|name| names.contains(name)));
+        } else {
+            revision.parts = last.revision.parts.iter().map(|part| past.running(part)).collect();
         }
-        let revision = Arc::new(revision);
-        Some(AppRev { id: last.id, revision, is_completed: true })
+        Some(AppRev { id: last.id, revision: Arc::new(revision), is_completed: true })
     }
 
     /// Whether a part has run with what a revision of its app lists.
@@ -146,5 +114,75 @@ impl ClusterState {
         current.upgrades_data_of(earlier)
             && reported().any(|one| one.launch_hash == current.launch_hash && one.run.is_some())
             && (!reported().any(|one| shows_failure(one, current)) || self.is_converting(service, earlier))
+    }
+}
+
+/// The revisions of an app that its parts may have been running before the current one.
+struct Past<'a> {
+    cluster: &'a ClusterState,
+    /// Those after `healthy` that were not undone, latest first.
+    incomplete: Vec<&'a AppRev>,
+    healthy: Option<&'a AppRev>,
+}
+
+impl<'a> Past<'a> {
+    fn revisions(&self) -> impl Iterator<Item = &'a AppRev> {
+        self.incomplete.iter().copied().chain(self.healthy)
+    }
+
+    fn in_healthy(&self, part: &Part) -> Option<&'a Part> {
+        self.healthy?.revision.part(&part.service)
+    }
+
+    /// A part's entry in the latest incomplete revision that it has run.
+    fn ran(&self, part: &Part) -> Option<&'a Part> {
+        let mut entries = self.incomplete.iter().filter_map(|rev| Some((*rev, rev.revision.part(&part.service)?)));
+        entries.find(|(rev, entry)| self.cluster.has_run(rev, entry)).map(|(_, entry)| entry)
+    }
+
+    fn served(&self, part: &Part) -> Option<&'a Part> {
+        self.ran(part).or_else(|| self.in_healthy(part))
+    }
+
+    /// The latest entries of the parts that a revision retires.
+    fn retiring(&self, of: &AppRev) -> Vec<&'a Part> {
+        let entry = |service| self.revisions().find_map(|rev| rev.revision.part(service));
+        of.revision.retiring.iter().filter_map(entry).collect()
+    }
+
+    /// The owner of shared volumes runs nothing, and must fit the parts that mount them.
+    fn is_owner(&self, part: &Part) -> bool {
+        self.cluster.services.get(&part.service).is_some_and(|it| it.owns_shared_volumes())
+    }
+
+    /// A part, with the code and secrets that it last served with.
+    fn running(&self, part: &Part) -> Part {
+        let entry = self.served(part).filter(|_| !self.is_owner(part)).unwrap_or(part);
+        Part { stamp: entry.stamp, revision: entry.revision, secrets: entry.secrets.clone(), ..part.clone() }
+    }
+
+    /// The parts to return to if the migration of `last` has not run. A rollback runs no migration, so the parts that
+    /// were added with it must not start. The parts that `last` has removed or renamed return.
+    fn before_migration(&self, last: &'a AppRev) -> Vec<Part> {
+        let has_served = |part: &&Part| self.served(part).is_some();
+        let earlier = || self.revisions().flat_map(|rev| &rev.revision.parts);
+        let removed = || earlier().filter(|part| last.revision.part(&part.service).is_none());
+        let instead = |part| -> Option<&Part> {
+            if has_served(&part) || self.is_owner(part) {
+                return Some(part);
+            }
+            let related = self.cluster.renames.related(&part.service);
+            // Volumes that it has taken over must have a part.
+            let holder = related.iter().any(|other| *other != part.service).then_some(part);
+            removed().filter(has_served).find(|former| related.contains(&former.service)).or(holder)
+        };
+        let parts = last.revision.parts.iter().filter_map(instead);
+        let parts = parts.chain(self.retiring(last).into_iter().filter(has_served));
+        let mut seen = BTreeSet::new();
+        let mut parts: Vec<_> =
+            parts.filter(|part| seen.insert(&part.service)).map(|part| self.running(part)).collect();
+        let names: Vec<_> = parts.iter().map(|part| part.name.clone()).collect();
+        parts.iter_mut().for_each(|part| part.depends_on.retain(|name| names.contains(name)));
+        parts
     }
 }
