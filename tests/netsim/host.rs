@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -62,6 +63,8 @@ pub(crate) struct Host {
     pub(crate) has_ingress: bool,
     /// Whether a firewall drops the packets to the proxy's tunnel port.
     pub(crate) is_tunnel_closed: bool,
+    /// How much longer than usual it takes to unpack a snapshot.
+    pub(crate) staging_delay: Arc<Mutex<Duration>>,
     /// A backup of the data directory, and whether the disk was ever restored.
     pub(crate) backup: Option<Picture>,
     pub(crate) was_put_back: bool,
@@ -138,6 +141,7 @@ impl Host {
             binaries: Binaries::default(),
             has_ingress: false,
             is_tunnel_closed: false,
+            staging_delay: Arc::default(),
             backup: None,
             was_put_back: false,
             buckets: buckets.clone(),
@@ -258,6 +262,7 @@ impl Host {
                 buckets: self.buckets.clone(),
                 outbox: Outbox::new(inputs.clone()),
                 stream: random::stream(self.seed, &format!("staging {} {}", self.name, self.boots)),
+                delay: self.staging_delay.clone(),
             }),
             notifier: Box::new(self.receiver.notifier(life.clone(), Outbox::new(inputs.clone()))),
             snapshots: Box::new(crate::snapshots::SimSnapshots {

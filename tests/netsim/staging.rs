@@ -1,5 +1,8 @@
 //! A host's fake unpacker of snapshots. It takes up to a few seconds, and sometimes fails.
 
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
 use rand::RngExt;
 
 use narun_engine::input::Input;
@@ -18,6 +21,7 @@ pub(crate) struct SimStaging {
     pub(crate) buckets: Buckets,
     pub(crate) outbox: Outbox,
     pub(crate) stream: Stream,
+    pub(crate) delay: Arc<Mutex<Duration>>,
 }
 
 impl SimStaging {
@@ -46,6 +50,7 @@ impl Staging for SimStaging {
         };
         let (error, unread) = error.unzip();
         let staged = Staged { id, error, unread: unread.flatten() };
-        self.outbox.put_after(random::millis(&mut self.stream, 1, 3_000), Input::Staged(staged));
+        let delay = random::millis(&mut self.stream, 1, 3_000) + *self.delay.lock().unwrap();
+        self.outbox.put_after(delay, Input::Staged(staged));
     }
 }

@@ -3,7 +3,7 @@
 //! The ledger's history is compared with the stamps that attempts left and with the state of the world. A slot may be
 //! missed only if no node could have run it, and a run may be lost only if its node had a fault.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::time::Wall;
@@ -42,8 +42,8 @@ pub(crate) struct Spec {
     pub(crate) is_suspended: bool,
     /// Whether a node may have been ineligible for a while, during which it has no slots of its own.
     pub(crate) had_drains: bool,
-    /// Whether a node has tried to leave. It starts no runs until that is refused.
-    pub(crate) had_leave: bool,
+    /// The hosts that have tried to leave. Each starts no runs until that is refused.
+    pub(crate) leavers: BTreeSet<usize>,
 }
 
 /// Slot counts by outcome.
@@ -259,7 +259,7 @@ impl Audit<'_> {
             Fate::Gap(GapReason::Missed | GapReason::CaughtUp(_)) => {
                 tally.missed += 1;
                 // A slot behind a backlog may miss its deadline without any fault.
-                let may_have_left = self.host.is_some() && self.spec.had_leave;
+                let may_have_left = self.host.is_some_and(|host| self.spec.leavers.contains(&host));
                 let is_due = self.backlog().is_none() && !self.was_blocked(slot) && !may_have_left;
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());

@@ -97,12 +97,22 @@ fn an_instance_waits_for_the_node_with_its_volume() {
 
 /// Runs `story` with a ledger, and passes it the host of `db`, whose volume has this schedule, and another host.
 fn with_backups(name: &str, schedule: &str, failover: Option<Failover>, story: impl AsyncFn(&mut World, usize, usize)) {
+    with_backups_among(4, name, schedule, failover, story);
+}
+
+fn with_backups_among(
+    size: usize,
+    name: &str,
+    schedule: &str,
+    failover: Option<Failover>,
+    story: impl AsyncFn(&mut World, usize, usize),
+) {
     for seed in seeds(1) {
         let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim {name} -- --nocapture");
         let story = &story;
-        let plan = Plan { seed, hosts: 4, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
+        let plan = Plan { seed, hosts: size, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
         simulate(plan, &replay, |mut world| async move {
-            world.found(4).await;
+            world.found(size).await;
             world.run_for(Duration::from_secs(15)).await;
             let mut deployment = Deployment::new("db", "m1", anywhere(1)).volume("data");
             let keep = Retention { last: 2, daily: 0, weekly: 0, monthly: 0 };
@@ -111,7 +121,7 @@ fn with_backups(name: &str, schedule: &str, failover: Option<Failover>, story: i
             deployed(&mut world, 0, Deployment { failover, ..deployment }).await;
             world.run_for(Duration::from_secs(15)).await;
             let home = hosts(&world)[0];
-            story(&mut world, home, (home + 1) % 4).await;
+            story(&mut world, home, (home + 1) % size).await;
         });
     }
 }
@@ -225,6 +235,42 @@ fn a_volume_that_is_declared_again_during_a_failover_does_not_start_empty() {
         let problems = world.view(other).problems.clone();
         assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::VolumeMissing), "{problems:?}");
     });
+}
+
+#[test]
+fn a_failover_is_cancelled_if_an_earlier_one_has_finished_behind_a_partition() {
+    let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
+    with_backups_among(5, "a_failover_is_cancelled", "*/10 * * * * *", failover, async |world, home, other| {
+        world.run_for(Duration::from_secs(30)).await;
+        let delay = |world: &World, seconds| {
+            world.hosts.iter().for_each(|host| *host.staging_delay.lock().unwrap() = Duration::from_secs(seconds));
+        };
+        delay(world, 5);
+        world.kill(home).await;
+        let first = destination(world, other, None).await;
+        world.run_for(Duration::from_secs(1)).await;
+        world.fabric.partition(&[world.hosts[first].key]);
+        delay(world, 30);
+        let witness = (0..world.hosts.len()).find(|host| ![home, first].contains(host)).unwrap();
+        destination(world, witness, Some(first)).await;
+        world.fabric.heal_all();
+        world.run_for(Duration::from_secs(90)).await;
+        let latest = transfers(world, witness, TransferRequest::List).await.unwrap().remove(0);
+        assert_eq!((latest.stage, hosts(world)), (Stage::Cancelled, vec![first]), "{latest:?}");
+    });
+}
+
+/// Waits until `host` knows of a transfer to a host other than `except`, and returns that destination.
+async fn destination(world: &mut World, host: usize, except: Option<usize>) -> usize {
+    for _ in 0..600 {
+        let listed = transfers(world, host, TransferRequest::List).await.unwrap();
+        let to = listed.first().and_then(|it| world.hosts.iter().position(|host| host.name.as_str() == it.to));
+        if let Some(to) = to.filter(|to| Some(*to) != except) {
+            return to;
+        }
+        world.run_for(Duration::from_millis(100)).await;
+    }
+    panic!("no transfer has started");
 }
 
 #[test]

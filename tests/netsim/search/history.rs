@@ -64,6 +64,8 @@ pub(super) struct History {
     /// The hosts that have asked to join, and those whose departure has no known outcome.
     pub(super) joining: BTreeSet<usize>,
     pub(super) departing: BTreeSet<usize>,
+    /// The hosts that users have asked to leave.
+    pub(super) leavers: BTreeSet<usize>,
     /// Whether any departure has started.
     pub(super) has_tried_departure: bool,
     /// Whether the current one is a removal by another node.

@@ -126,7 +126,7 @@ async fn deployed_cron(world: &mut World, host: usize, every: u64, deployment: D
     let asked = world.hosts[host].clock.wall();
     deployed(world, host, deployment.clone()).await;
     let answered = world.hosts[host].clock.wall();
-    Spec { deployment, every, taken: (asked, answered), is_suspended: false, had_drains: false, had_leave: false }
+    Spec { deployment, every, taken: (asked, answered), is_suspended: false, had_drains: false, leavers: [].into() }
 }
 
 fn stamps(world: &World, name: &str) -> Vec<Stamp> {

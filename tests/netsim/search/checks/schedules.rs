@@ -54,8 +54,8 @@ pub(in crate::search) fn auditable(scene: &Scene) -> Vec<Spec> {
         let deployment = Deployment { cron: Some(cron.clone()), ..Deployment::new(name.as_str(), "", anywhere(1)) };
         let taken = *history.first_deployed.get(name).filter(|_| is_constant)?;
         let had_drains = history.has_any(&[Kind::DrainNode, Kind::DrainForShutdown, Kind::Leave]);
-        let had_leave = history.has_any(&[Kind::Leave]);
-        Some(Spec { deployment, every, taken, is_suspended: service.current.stopped, had_drains, had_leave })
+        let leavers = history.leavers.clone();
+        Some(Spec { deployment, every, taken, is_suspended: service.current.stopped, had_drains, leavers })
     };
     scene.view.services.iter().filter_map(|service| spec(service)).collect()
 }

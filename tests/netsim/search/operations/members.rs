@@ -81,6 +81,7 @@ async fn depart(user: &User, host: usize, request: Request) -> Option<()> {
 
 pub(super) async fn leave(mut user: User) -> Option<()> {
     let how = Departing { force: false, waits_for_work: user.dares(0.7), within: WITHIN };
+    user.with_history(|history| history.leavers.insert(user.host));
     depart(&user, user.host, Request::Leave(how)).await
 }
 
