@@ -59,7 +59,7 @@ pub enum Item {
     /// Something that the backup does not contain: its kind, its name, and what to do about it.
     #[n(6)]
     Omitted(#[n(0)] String, #[n(1)] String, #[n(2)] String),
-    /// The content hashes of a service for which its `preDeploy` has succeeded.
+    /// The content hashes of a service for which its `preDeploy` has succeeded, without pins and origin.
     #[n(7)]
     PreDeployed(#[n(0)] ServiceName, #[n(1)] Vec<BlobHash>),
     /// A service with `restart: never` whose instances have all succeeded.

@@ -316,6 +316,38 @@ fn a_rebuild_names_a_damaged_backup_and_holds_a_service_without_its_volumes() {
 }
 
 #[test]
+fn a_rebuild_repeats_no_migration_of_a_service_with_a_changed_secret_or_an_earlier_life() {
+    Server::with("rclone", |server| {
+        let mut old = Cluster::start(1);
+        server.add_to(&old[0]);
+        let runs = server.file("runs");
+        let web = "services: {web: {command: exec sleep 600}}";
+        let app =
+            old.file("shop/narun.yaml", format!("name: shop\nsecretsFile: .env\npreDeploy: echo shop >>{runs}\n{web}"));
+        for version in ["1", "2"] {
+            fs::write(Path::new(&app).with_file_name(".env"), format!("KEY=value-of-{version}\n")).unwrap();
+            fs::write(Path::new(&app).with_file_name("version"), version).unwrap();
+            old[0].ok(&["up", "--yes", &app]);
+        }
+        let spec = old.file("api.yaml", format!("{{name: api, tag: v1, preDeploy: [sh, -c, 'echo api >>{runs}']}}"));
+        let deploy = || old[0].ok(&["deploy", "--config", &spec, &old.sleeper(), "--wait"]);
+        deploy();
+        old[0].ok(&["service", "delete", "api", "--yes"]);
+        deploy();
+        old[0].ok(&["backup", "--target", "offsite"]);
+        old.named("n1").die();
+        fs::write(&runs, "").unwrap();
+
+        let new = Cluster::start(1);
+        server.add_to(&new[0]);
+        new[0].ok(&["restore", "--target", "offsite", "--yes"]);
+        new[0].running("shop-web", 1);
+        new[0].running("api", 1);
+        assert_eq!(fs::read_to_string(&runs).unwrap(), "");
+    });
+}
+
+#[test]
 fn the_web_ui_adds_a_target_and_backs_up_the_cluster() {
     Server::with("rclone", |_| {
         let more = json!({ "url": URL, "endpoint": format!("http://{ADDRESS}"), "keys": [ACCESS_KEY, SECRET_KEY] });

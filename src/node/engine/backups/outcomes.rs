@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_crdt::configuration::Item;
+use narun_crdt::revision::Revision;
 use narun_crdt::roster::{InstanceReport, State};
+use narun_crdt::secret::SecretPins;
 use narun_spec::{Restart, RunMode};
 
 use crate::ClusterState;
 use crate::mutation::Mutation;
 use crate::out::Out;
-use crate::services::Service;
 use crate::services::draft::Draft;
+use crate::services::{Rev, Service};
 
 /// The cause of the revision that records a `preDeploy` of the old cluster.
 pub(crate) const REBUILD: &str = "rebuild";
@@ -24,6 +26,9 @@ impl ClusterState {
             let mut done: BTreeSet<BlobHash> = service.observed().flat_map(|it| &it.pre_deployed).copied().collect();
             let is_done = !current.spec.pre_deploy.is_empty() && self.is_pre_deployed(service);
             done.extend(is_done.then_some(current.content_hash));
+            let revisions = service.history.iter().chain([current]);
+            let done: BTreeSet<_> =
+                revisions.filter(|rev| done.contains(&rev.content_hash)).map(portable_hash).collect();
             if !done.is_empty() {
                 items.push(Item::PreDeployed(service.name.clone(), done.into_iter().collect()));
             }
@@ -45,11 +50,16 @@ impl ClusterState {
     }
 }
 
+/// The content hash of a revision without what an export leaves behind: its pins of secrets, and its origin.
+fn portable_hash(rev: &Rev) -> BlobHash {
+    Revision { secrets: SecretPins::new(), origin: 0, ..rev.revision.clone() }.content_hash(&rev.spec, &rev.files)
+}
+
 /// Records that `preDeploy` has succeeded, if the service is stopped and has one of these contents.
 pub(super) fn mark_pre_deployed(cluster: &ClusterState, name: &ServiceName, contents: &[BlobHash], out: &mut Out) {
     let is_meant = |service: &&Service| {
         let current = &service.current;
-        current.revision.stopped && contents.contains(&current.content_hash) && !cluster.is_pre_deployed(service)
+        current.revision.stopped && contents.contains(&portable_hash(current)) && !cluster.is_pre_deployed(service)
     };
     if let Some(service) = cluster.services.get(name).filter(is_meant) {
         let draft = Draft::of_revision(&service.current, REBUILD);
