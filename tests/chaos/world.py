@@ -68,6 +68,7 @@ class Expectation:
     # The intervals whose writes narun has reported as lost.
     losses: list[tuple[float, float]] = field(default_factory=list)
     has_failed_deploy: bool = False
+    was_rebuilt: bool = False
     # The services that a rollback has said stay at an earlier revision than the others.
     behind: set[str] = field(default_factory=set)
     # Requests and slots before these times have been checked.

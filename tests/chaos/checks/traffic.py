@@ -72,15 +72,19 @@ def check_ingress(world: World) -> None:
     """Runs at the end of a fault."""
     now = time.time()
     requests = [request for request in world.clients.since(now - INGRESS_SECONDS) if request.end]
+    # A host without a fault fails every request too if the database is on the other side of a partition.
+    unharmed = [request for request in requests if request.host not in world.step.victims]
+    is_general = bool(unharmed) and all(request.error for request in unharmed)
     for host in set(world.step.victims):
         if not host.is_ingress or now - world.step.start < INGRESS_SECONDS:
             continue
         own = [request for request in requests if request.host is host]
         others_serve = sum(request.succeeded for request in requests if request.host is not host) > len(own) / 4
+        fails_alone = others_serve and not is_general and own and all(request.error for request in own)
         symptom = None
         if now - world.clients.silent_since.get(host, now) > INGRESS_SECONDS:
             symptom = f"{host} accepts connections and does not respond"
-        elif host in world.clients.healthy and others_serve and own and all(request.error for request in own):
+        elif host in world.clients.healthy and fails_alone:
             symptom = f"{host} passes its health check and fails every request: {summarize(own)}"
         world.check("ingress", symptom)
 

@@ -4,7 +4,7 @@ import time
 
 from ..app import SNAPSHOT_SECONDS
 from ..checks.backups import check_backups
-from ..cluster import Cluster
+from ..cluster import Cluster, Result
 from ..setup import BACKUP_SCHEDULE, CLUSTER_TITLE, add_targets, configure
 from ..system import wait_until
 from ..timeline import parse_time
@@ -59,16 +59,23 @@ def verify(world: World) -> bool:
     return True
 
 
+def restore_command(world: World, backup: Result) -> list[str]:
+    """After a rebuild, the bucket has the backups of several clusters, and the user must choose."""
+    choice = ["--backup", backup.json()["id"]] if world.expected.was_rebuilt else []
+    return ["restore", "--target", world.buckets[0], "--yes", *choice]
+
+
 def rehearse(world: World) -> bool:
     """Restores a backup on a spare host with `--stopped`, as the guide advises, while the cluster keeps running."""
-    if not back_up(world):
+    backup = world.narun("backup", "--target", world.buckets[0])
+    if not world.require_progress(backup):
         return False
     spare = Cluster(world.directory, world.cluster.binary, world.timeline)
     try:
         spare.add_hosts({"spare": False})
         add_targets(world, spare)
         mapping = [f"--node={world.settings.worker_host}=spare"] if world.settings.worker_host else []
-        result = world.narun("restore", "--target", world.buckets[0], "--stopped", "--yes", *mapping, on=spare.hosts[0])
+        result = world.narun(*restore_command(world, backup), "--stopped", *mapping, on=spare.hosts[0])
         # The rehearsal lasts until the backup schedule has been due.
         time.sleep(SNAPSHOT_SECONDS + 5)
     finally:
@@ -92,10 +99,11 @@ def rebuild(world: World) -> bool:
     cluster.add_hosts(layout)
     world.step.changed_hosts += cluster.hosts
     add_targets(world, cluster)
-    result = world.narun("restore", "--target", bucket, "--yes")
+    result = world.narun(*restore_command(world, backup))
     if not world.require_progress(result):
         return False
     expected.slots_since = time.time()
+    expected.was_rebuilt = True
     check_configuration(world, backup.stderr + result.stderr)
     configure(world)
     return True
