@@ -189,6 +189,33 @@ fn the_snapshots_of_an_empty_replacement_do_not_displace_those_of_the_lost_data(
 }
 
 #[test]
+fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere() {
+    with_backups("an_instance_that_outlives_its_node", "*/10 * * * * *", None, async |world, home, other| {
+        world.hosts[other].has_ingress = true;
+        world.crash(other).await;
+        world.start(other).await;
+        let volumes = world.view(other).service("db").unwrap().current.spec.volumes.clone();
+        let routed = |mark| {
+            Deployment { volumes: volumes.clone(), ..Deployment::new("db", mark, anywhere(1)) }.routed("db.test")
+        };
+        let backends = |world: &World| {
+            let (table, _) = world.hosts[other].keeper.proxies().serving().unwrap();
+            table.services[&service_name("db")].backends.len()
+        };
+        deployed(world, other, routed("m2")).await;
+        world.run_for(Duration::from_secs(60)).await;
+        world.crash(home).await;
+        world.run_for(Duration::from_secs(30)).await;
+        // The restored instance never becomes ready.
+        deployed(world, other, routed("m3").program(Program::Sick).healthy_within(600)).await;
+        assert_eq!(backends(world), 1);
+        let restore = TransferRequest::Restore { places: places(), volume: None, snapshot: None, dry_run: false };
+        transferred(world, other, restore).await;
+        assert_eq!(backends(world), 0);
+    });
+}
+
+#[test]
 fn a_failover_skips_a_snapshot_that_was_taken_without_the_declared_pause() {
     let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
     with_backups("a_failover_skips_a_snapshot", "0 0 29 2 *", failover, async |world, home, other| {

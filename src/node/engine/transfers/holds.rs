@@ -54,6 +54,15 @@ impl ClusterState {
         all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
     }
 
+    /// Whether a transfer has taken an instance away from a node, which may still run it on the earlier data.
+    pub(crate) fn has_lost_instance(&self, node: &NodeKey, service: &Service, instance: &InstanceId) -> bool {
+        let Some(custody) = self.transfers.all.get(instance) else { return false };
+        // Under any other placement, each node has its own indices.
+        let can_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
+        self.bound_by(service, instance, custody).is_some_and(|to| to != *node)
+            && (can_move || custody.switched.as_ref().is_some_and(|it| it.from == Some(*node)))
+    }
+
     /// The record of a volume that a transfer has left behind.
     pub(crate) fn replaced(&self, node: &NodeKey, held: &HeldVolume) -> Option<&Replaced> {
         let mut records = self.replacements(node, &held.id).filter(|_| !bug!(GenerationIgnored));
