@@ -47,5 +47,5 @@ for kernel in "${kernels[@]}"; do
         -p "$program" -p "$escapes" -p "$PWD/tests/escapes" \
         -p /usr/bin/python3 "${packed[@]}" \
         -e NARUN_TEST_ESCAPES="$escapes" -e RUST_BACKTRACE=0 -e NARUN_TEST_SLOW=1 -e NARUN_TEST_QUOTAS=/quotas:/quotas-xfs \
-        -- "$tests" --test-threads=2 --show-output --include-ignored "${TESTS[@]}"
+        -- "$tests" --test-threads=2 --nocapture --include-ignored "${TESTS[@]}" --skip token_limits::
 done

@@ -35,9 +35,13 @@ const WAIT_MAX_SLOW: Duration = Duration::from_secs(240);
 /// Set on an emulated machine.
 const SLOW_VARIABLE: &str = "NARUN_TEST_SLOW";
 
+pub(crate) fn is_emulated() -> bool {
+    std::env::var_os(SLOW_VARIABLE).is_some()
+}
+
 /// Returns the timeout for this machine.
 pub(crate) fn wait_max() -> Duration {
-    if std::env::var_os(SLOW_VARIABLE).is_some() { WAIT_MAX_SLOW } else { WAIT_MAX }
+    if is_emulated() { WAIT_MAX_SLOW } else { WAIT_MAX }
 }
 
 /// Poll interval for conditions that have no notification.

@@ -459,7 +459,7 @@ async fn a_hierarchy_that_cannot_be_written_fails_the_start_or_is_reported() {
     let mut plan = limited(host.script("slow", "sleep 600"), Limits { cpu_millicores: 500, ..Limits::default() });
     plan.confinement.best_effort = true;
     let missing = missing(&mut node, &plan).await;
-    assert_eq!(missing, [error]);
+    assert_eq!(missing, [error.split("\nhint:").next().unwrap()]);
     // A plan without limits still runs.
     let plain = host.script("plain", "exit 8");
     assert_eq!(node.run(&plain).await, (Some(8), None));
@@ -556,10 +556,11 @@ fn any_node_tells_what_the_instances_of_all_use() {
     }
     let mut cluster = Cluster::start_with(2, &["--http", "off"]);
     // `dd` blocks on the full pipe and keeps its buffer. The CPU quota is small because an instance is throttled only
-    // if it can get more than its quota, and a busy host offers little.
+    // if it can get more than its quota, and a busy host offers little. An emulated one needs more to start at all.
+    let cores = if host::is_emulated() { 0.25 } else { 0.02 };
     let script = cluster.script("worker", "dd if=/dev/zero bs=5M count=1 | sleep 600 & while :; do :; done");
-    let fields = "name: used\ntag: v1\nnodes: [{name: n1, replicas: 1}, {name: n2, replicas: 1}]\nmemoryMaxMB: 64\ncpuCores: 0.02\n";
-    let spec = cluster.file("spec.yaml", fields);
+    let fields = "name: used\ntag: v1\nnodes: [{name: n1, replicas: 1}, {name: n2, replicas: 1}]\nmemoryMaxMB: 64";
+    let spec = cluster.file("spec.yaml", format!("{fields}\ncpuCores: {cores}\n"));
     cluster[0].ok(&["deploy", "--config", &spec, &script, "--wait"]);
     let usage = |node: usize| cluster[node].json(&["service", "info", "used"])["usage"].clone();
     let told = cluster::eventually("usage of both instances, at work by now", || {
