@@ -1,7 +1,7 @@
 //! Two teams with a token each in one cluster.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -155,12 +155,13 @@ fn receiver() -> (String, Arc<Mutex<Vec<u8>>>) {
     let (address, all) = (listener.local_addr().unwrap().to_string(), received.clone());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let mut request = Vec::new();
-            // The client closes the connection once it has sent its request and read this.
+            // A client rejects a response that arrives before it has sent its request.
+            let (mut reader, mut head, mut body) = (BufReader::new(&stream), String::new(), Vec::new());
+            while reader.read_line(&mut head).is_ok_and(|len| len > "\r\n".len()) {}
+            let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let _ = reader.take(len.unwrap_or(0)).read_to_end(&mut body);
+            all.lock().unwrap().extend(body);
             let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n");
-            let _ = stream.read_to_end(&mut request);
-            let body = request.windows(4).position(|it| it == b"\r\n\r\n").unwrap_or_default();
-            all.lock().unwrap().extend(&request[body..]);
         }
     });
     (address, received)
