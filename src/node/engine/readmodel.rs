@@ -541,6 +541,7 @@ impl ClusterState {
             for instance in &report.instances {
                 let mut view = self.blank_instance(name, instance.index, *key, node.clone());
                 fill(&mut view, instance);
+                view.ready &= !service.is_some_and(|service| self.is_superseded(service, instance.index, key));
                 view.wanted = assignments.remove(&(instance.index, *key)).is_some();
                 view.current = service.is_some_and(|service| service.current.launch_hash == instance.launch_hash);
                 views.push(view);

@@ -212,6 +212,13 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
         let restore = TransferRequest::Restore { places: places(), volume: None, snapshot: None, dry_run: false };
         transferred(world, other, restore).await;
         assert_eq!(backends(world), 0);
+        // Its last report says that it is ready, and it takes a while to stop.
+        world.start(home).await;
+        watch(world, Duration::from_secs(30), |world| {
+            assert_eq!(backends(world), 0);
+            assert!(world.view(other).instances_of(&service_name("db")).iter().all(|one| !one.ready));
+        })
+        .await;
     });
 }
 

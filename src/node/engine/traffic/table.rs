@@ -176,10 +176,10 @@ impl ClusterState {
         let can_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
         let up: BTreeSet<u32> = ready.iter().filter(|(node, _)| self.is_up(node)).map(|(_, one)| one.index).collect();
         let backend = |(node, one): (&NodeKey, &InstanceReport)| {
-            let instance = InstanceId { service: service.name.clone(), index: one.index };
-            let is_replaced = !self.is_up(node)
-                && ((can_move && up.contains(&one.index)) || self.has_lost_instance(node, service, &instance));
+            let is_replaced = (can_move && !self.is_up(node) && up.contains(&one.index))
+                || self.is_superseded(service, one.index, node);
             let name = self.name_of(node).filter(|_| *node != self.me && !is_replaced)?;
+            let instance = InstanceId { service: service.name.clone(), index: one.index };
             let place = Place::Remote(name.clone());
             Some(Backend { instance, run: one.run?, place, is_draining: false, is_starting: !one.ready })
         };

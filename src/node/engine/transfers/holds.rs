@@ -54,13 +54,21 @@ impl ClusterState {
         all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
     }
 
-    /// Whether a transfer has taken an instance away from a node, which may still run it on the earlier data.
-    pub(crate) fn has_lost_instance(&self, node: &NodeKey, service: &Service, instance: &InstanceId) -> bool {
+    /// Whether an instance on a node has data that a transfer has replaced, so that what it writes is lost. It may
+    /// run while its node is down, and until the node has returned and stopped it.
+    pub(crate) fn is_superseded(&self, service: &Service, index: u32, node: &NodeKey) -> bool {
+        let instance = &InstanceId { service: service.name.clone(), index };
         let Some(custody) = self.transfers.all.get(instance) else { return false };
-        // Under any other placement, each node has its own indices.
-        let can_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
-        self.bound_by(service, instance, custody).is_some_and(|to| to != *node)
-            && (can_move || custody.switched.as_ref().is_some_and(|it| it.from == Some(*node)))
+        // The replaced volumes are recorded only at the end of a transfer.
+        let is_leaving = |it: &Transfer| it.stage == Stage::Switched && it.from == Some(*node) && it.to != *node;
+        self.switched(service, custody).is_some_and(is_leaving) || self.has_replaced_volume(service, instance, node)
+    }
+
+    fn has_replaced_volume(&self, service: &Service, instance: &InstanceId, node: &NodeKey) -> bool {
+        self.reports.volumes_on(node).iter().any(|held| {
+            (&held.id.instance, held.id.origin) == (instance, service.current.revision.origin)
+                && self.replaced(node, held).is_some()
+        })
     }
 
     /// The record of a volume that a transfer has left behind.
@@ -131,11 +139,7 @@ impl ClusterState {
         {
             return Some(Withheld::Unrestored);
         }
-        let is_replaced = |held: &HeldVolume| {
-            (&held.id.instance, held.id.origin) == (&instance, service.current.revision.origin)
-                && self.replaced(node, held).is_some()
-        };
-        let has_replaced = self.reports.volumes_on(node).iter().any(is_replaced);
+        let has_replaced = self.has_replaced_volume(service, &instance, node);
         match home.filter(|home| home != node).and_then(|home| self.name_of(&home)) {
             // If `nodes` names both, each has an instance of its own.
             Some(home) if is_unique(spec) || excludes(spec, home) || has_replaced => {
