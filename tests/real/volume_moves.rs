@@ -203,7 +203,9 @@ fn the_instance_of_a_lost_node_starts_from_a_snapshot_and_the_node_keeps_its_dat
         (status.contains(&id) && status.contains("narun volume restore db-0")).then_some(())
     });
     cluster[0].run(&["volume", "move", "db-0"]).refused(1, &["which is down"]);
-    cluster[0].ok(&["volume", "restore", "db-0", "--from", "n3", "-y"]);
+    let restored = cluster[0].run(&["volume", "restore", "db-0", "--from", "n3", "-y"]);
+    assert!(restored.stderr.contains("warning: `n3` is down"), "{}", restored.stderr);
+    restored.done();
     let homes = services.map(|service| started(&cluster, 0, service, 2));
     assert!(!homes.contains(&2));
 
