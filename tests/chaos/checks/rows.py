@@ -4,7 +4,7 @@ import time
 
 from ..clients import Request
 from ..system import wait_until
-from ..timeline import parse_time
+from ..timeline import clock_time, parse_time
 from ..world import World
 
 # Each read may reach another instance of the database.
@@ -12,6 +12,7 @@ READS = 6
 # The time of a snapshot is exact to within this margin.
 MARGIN_SECONDS = 1
 NOTIFICATION_SECONDS = 10
+LISTED_MAX = 5
 
 
 def check_rows(world: World) -> None:
@@ -28,6 +29,9 @@ def check_rows(world: World) -> None:
     lost = [r for r in missing.values() if not any(overlaps(r, start, end) for start, end in world.expected.losses)]
     if lost:
         lost = check_failovers(world, lost)
+    for request in lost[:LISTED_MAX]:
+        writer = f"{request.page['instance']} on {request.page['node']}"
+        world.timeline.add(f"missing: the row of {clock_time(request.start)}, through {request.host} and {writer}")
     oldest = min(acknowledged.values(), key=lambda request: request.start, default=None)
     extent = "including the oldest" if oldest in lost else "but not the oldest"
     world.check("rows", f"{len(lost)} of {len(acknowledged)} rows are missing, {extent}" if lost else None)
