@@ -649,13 +649,17 @@ pub(crate) fn free_port() -> u16 {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
     const PORTS: std::ops::Range<u16> = 13_000..20_000;
+    // The ports of a test that has just ended may still have connections in TIME_WAIT, which keep a program without
+    // SO_REUSEADDR from binding them.
+    let table = |name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
+    let sockets = table("tcp") + &table("tcp6");
+    let is_free = |port: &u16| !sockets.contains(&format!(":{port:04X} "));
     let reserve = |port: &u16| {
         let name = SocketAddr::from_abstract_name(format!("narun-test/port/{port}")).expect("a short name");
         UnixDatagram::bind_addr(&name).map(std::mem::forget).is_ok() && !narun_sys::inet::is_in_use(*port)
     };
-    // The ports of a test that has just ended may still have connections that are closing.
     let first = std::process::id() as usize * 16 % PORTS.len();
-    PORTS.cycle().skip(first).take(PORTS.len()).find(reserve).expect("a free port")
+    PORTS.cycle().skip(first).take(PORTS.len()).filter(is_free).find(reserve).expect("a free port")
 }
 
 /// Returns the body of an HTTP response, if a server responds with 200.
