@@ -87,7 +87,8 @@ async fn start(state: &ApiState, wanted: TransferRequest) -> Result<Started, Api
 }
 
 fn transfer(view: TransferView) -> Transfer {
-    let TransferView { instance, id, generation, kind, stage, from, to, started, sources, emptied, reason } = view;
+    let TransferView { instance, id, generation, kind, stage, from, to, started, sources, emptied, reason, warning } =
+        view;
     let volume = |SourceView { volume, snapshot, size }| TransferredVolume {
         volume: volume.to_string(),
         snapshot: snapshot.map(|(id, _)| id.to_string()),
@@ -107,5 +108,6 @@ fn transfer(view: TransferView) -> Transfer {
         volumes: sources.into_iter().map(volume).collect(),
         emptied: emptied.iter().map(ToString::to_string).collect(),
         error: reason,
+        warning,
     }
 }

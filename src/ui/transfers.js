@@ -50,8 +50,9 @@ export function restore({ id, instance, volume }) {
       message: `\`${one.volume}\`, by its snapshot of ${ago(one.taken_at)} (${size(one.size)}). The replaced data is kept for a day.`,
     }));
     const emptied = plan.emptied.map((name) => ({ fate: "lost", message: `\`${name}\` starts empty` }));
+    const warnings = plan.warning ? [{ fate: "warning", message: plan.warning }] : [];
     const question = `Restore \`${plan.instance}\` on \`${plan.to}\`? It loses what was written after the snapshot.`;
-    if (!(await confirmed("Restore", question, [...emptied, ...filled]))) return;
+    if (!(await confirmed("Restore", question, [...warnings, ...emptied, ...filled]))) return;
     if (await act(() => call("POST", path, { ...body, node: plan.to }), `Restoring \`${plan.instance}\``)) close();
   }
   dialog(id ? `Restore snapshot ${id}` : "Restore the newest snapshot", (close) => [

@@ -14,7 +14,7 @@ use narun_core::ids::{InstanceId, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_core::traffic::Port;
 use narun_engine::access::Intent;
-use narun_engine::view::{InstanceState, NodeStatus};
+use narun_engine::endpoints;
 use narun_node::sessions::{Question, Session};
 use narun_spec::{RunMode, ServiceSpec};
 
@@ -98,9 +98,7 @@ fn port_of(spec: &ServiceSpec, written: Option<&str>) -> Result<Port, Refusal> {
 /// Opens a session to a running instance, preferably a ready one. Also returns the instance's name.
 async fn open(state: &ApiState, name: &ServiceName, port: &Port) -> Result<(Session, InstanceId), Refusal> {
     let view = state.node.view();
-    let running = view.instances_of(name).iter().filter(|one| one.state == InstanceState::Running);
-    let best = running.min_by_key(|one| (one.node_status != NodeStatus::Alive, !one.ready, !one.current, one.index));
-    let one = best.ok_or_else(|| {
+    let one = endpoints::forwarded(&view, name).ok_or_else(|| {
         Refusal::unavailable(format!("`{name}` has no running instance"))
             .hint(format!("`narun why {name}` shows the cause"))
     })?;

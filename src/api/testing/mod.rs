@@ -437,6 +437,7 @@ pub fn instance(index: u32, node: &str, state: InstanceState) -> InstanceView {
         ports: Vec::new(),
         unhealthy: None,
         replaced: false,
+        superseded: false,
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) struct Move {
 ///
 /// Columns: INSTANCE KIND STATE FROM TO STARTED ERROR. States: `copying` (the instance runs), `stopping`, `loading`,
 /// `switching`, `done`, `failed`, `cancelled`. JSON keys: id, instance, service, kind, state, generation, from, to,
-/// started_at, volumes, emptied, error.
+/// started_at, volumes, emptied, error, warning.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun volume transfers")]
 pub(crate) struct Transfers {}

@@ -10,12 +10,11 @@ use serde_json::json;
 
 use narun_client::Client;
 use narun_client::wire::snapshots::Snapshot;
-use narun_client::wire::states::{NodeStatus, SnapshotFormat};
+use narun_client::wire::states::SnapshotFormat;
 use narun_client::wire::transfers::{
     SnapshotFile, SnapshotFilesWanted, Transfer, TransferredVolume, VolumeFilesWanted, VolumeRestore,
 };
 use narun_folders::beneath::Folder;
-use narun_spec::ServiceSpec;
 use narun_sys::pipe::consume;
 
 use super::{finished, instance_named};
@@ -111,7 +110,7 @@ impl Restore {
             let all = client.snapshots(Some(&plan.service)).await.unwrap_or_default();
             plan.volumes.iter().filter_map(|volume| passed_over(&all, &instance, volume)).for_each(note);
         }
-        surviving_instance(&client, &plan).await.into_iter().for_each(note);
+        plan.warning.iter().for_each(|text| note(format!("warning: {text}")));
         if dry_run {
             return output.answer(&plan, || described(&plan).into_iter().map(|line| line + "\n").collect());
         }
@@ -263,18 +262,6 @@ impl Files {
         };
         output.answer(&files, || table(["NAME", "KIND", "SIZE", "MODE", "MODIFIED"], files.iter().map(row)))
     }
-}
-
-/// A warning if nothing can stop the instance on its previous node. A singleton stops when its lease expires.
-async fn surviving_instance(client: &Client, Transfer { instance, service, from, .. }: &Transfer) -> Option<String> {
-    let node = client.node(from.as_ref()?).await.ok().filter(|it| it.status == NodeStatus::Down)?.name;
-    let spec = ServiceSpec::from_yaml(&client.service(service).await.ok()?.revision.spec).ok()?;
-    (!spec.singleton).then(|| {
-        format!(
-            "warning: `{node}` is down, but `{instance}` may still accept writes there, which the restored instance \
-             will lack; make sure that the host is off"
-        )
-    })
 }
 
 /// A warning if a volume has a newer snapshot than the one that it gets.

@@ -24,6 +24,9 @@ pub struct Transfer {
     pub emptied: Vec<String>,
     /// Why the transfer has failed or was cancelled.
     pub error: Option<String>,
+    /// Why a restore may lose more than the writes that were made before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A volume that a transfer fills.

@@ -79,6 +79,7 @@ fn view(addresses: &[&str], name: &str, fields: &str, replicas: u16) -> View {
         })),
         unhealthy: None,
         replaced: false,
+        superseded: false,
     };
     let instances = Arc::new((0..replicas).map(instance).collect());
     let current = RevisionView {

@@ -5,9 +5,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use narun_core::confinement::{Network, Protocol};
+use narun_core::ids::ServiceName;
 use narun_core::ports::GivenPort;
 
-use crate::view::{InstanceState, InstanceView, NodeView, ServiceView, View};
+use crate::view::{InstanceState, InstanceView, NodeStatus, NodeView, ServiceView, View};
 
 /// The name of the endpoint that the `metrics` field declares.
 pub const METRICS: &str = "metrics";
@@ -102,6 +103,13 @@ pub fn serving<'a>(view: &'a View, service: &ServiceView) -> Vec<(&'a InstanceVi
         view.nodes.iter().find(|node| node.key == instance.node_key).map(|node| (instance, &**node))
     };
     ready.filter_map(with_node).collect()
+}
+
+/// The instance to which a user's port is forwarded. It need not be ready, so that a user can find out why it is not.
+pub fn forwarded<'a>(view: &'a View, service: &ServiceName) -> Option<&'a InstanceView> {
+    let running =
+        view.instances_of(service).iter().filter(|one| one.state == InstanceState::Running && !one.superseded);
+    running.min_by_key(|one| (one.node_status != NodeStatus::Alive, !one.ready, !one.current, one.index))
 }
 
 /// The endpoints of an instance: its ports, its sockets and its metrics, in that order.

@@ -541,7 +541,8 @@ impl ClusterState {
             for instance in &report.instances {
                 let mut view = self.blank_instance(name, instance.index, *key, node.clone());
                 fill(&mut view, instance);
-                view.ready &= !service.is_some_and(|service| self.is_superseded(service, instance.index, key));
+                view.superseded = service.is_some_and(|service| self.is_superseded(service, instance.index, key));
+                view.ready &= !view.superseded;
                 view.wanted = assignments.remove(&(instance.index, *key)).is_some();
                 view.current = service.is_some_and(|service| service.current.launch_hash == instance.launch_hash);
                 views.push(view);
@@ -587,6 +588,7 @@ impl ClusterState {
             ports: Vec::new(),
             unhealthy: None,
             replaced: false,
+            superseded: false,
         }
     }
 

@@ -426,6 +426,8 @@ pub struct InstanceView {
     pub unhealthy: Option<String>,
     /// Whether the instance has replaced a working one and has not become ready yet.
     pub replaced: bool,
+    /// Whether a restore or move has replaced the instance's data, so that what it writes is lost.
+    pub superseded: bool,
 }
 
 impl InstanceView {

@@ -119,6 +119,7 @@ fn view(of: u8) -> View {
         ports: Vec::new(),
         unhealthy: None,
         replaced: false,
+        superseded: false,
     };
     let (nodes, instances) =
         ((0..5).map(|at| Arc::new(node(at))).collect::<Vec<_>>(), (0..5).map(instance).collect::<Vec<_>>());

@@ -6,6 +6,7 @@ use narun_core::ids::InstanceId;
 use narun_core::refusal::Refusal;
 use narun_crdt::snapshot::{Cause, SnapshotId};
 use narun_crdt::transfer::{Kind, Stage};
+use narun_engine::endpoints;
 use narun_engine::input::{Departing, Request, WhichVolumes};
 use narun_engine::snapshots::{self, Take};
 use narun_engine::transfers::{Places, TransferRequest, TransferView};
@@ -212,13 +213,18 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
         let restore = TransferRequest::Restore { places: places(), volume: None, snapshot: None, dry_run: false };
         transferred(world, other, restore).await;
         assert_eq!(backends(world), 0);
+        assert!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning.is_some());
         // Its last report says that it is ready, and it takes a while to stop.
         world.start(home).await;
         watch(world, Duration::from_secs(30), |world| {
             assert_eq!(backends(world), 0);
-            assert!(world.view(other).instances_of(&service_name("db")).iter().all(|one| !one.ready));
+            let view = world.view(other);
+            assert!(endpoints::serving(&view, view.service("db").unwrap()).is_empty());
+            let forwarded = endpoints::forwarded(&view, &service_name("db"));
+            assert!(forwarded.is_none_or(|one| one.node != world.hosts[home].name), "{forwarded:?}");
         })
         .await;
+        assert_eq!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning, None);
     });
 }
 

@@ -15,7 +15,7 @@ use super::requests::why_pinned;
 use crate::ClusterState;
 use crate::services::Service;
 use crate::services::placement::Withheld;
-use crate::view::{InstanceView, Problem, ProblemCode};
+use crate::view::{InstanceView, NodeStatus, Problem, ProblemCode};
 
 /// How long a failed transfer is a problem, unless it keeps an instance from starting.
 const FAILURE_SHOWN: Duration = Duration::from_secs(24 * 3_600);
@@ -34,6 +34,8 @@ pub struct TransferView {
     /// The volumes that start empty, because their node is lost and they have no snapshot.
     pub emptied: Vec<VolumeName>,
     pub reason: Option<String>,
+    /// Why the new volumes may lack more than the writes since their snapshots.
+    pub warning: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -111,7 +113,22 @@ impl ClusterState {
             sources: transfer.sources.iter().map(source).collect(),
             emptied: emptied.cloned().collect(),
             reason: transfer.reason.clone(),
+            warning: self.surviving_instance(instance, transfer),
         }
+    }
+
+    /// A warning if nothing can stop the instance on its previous node. A singleton stops when its lease expires.
+    fn surviving_instance(&self, instance: &InstanceId, transfer: &Transfer) -> Option<String> {
+        let from =
+            transfer.from.filter(|node| self.nodes.is_member(node) && self.nodes.status(node).0 == NodeStatus::Down)?;
+        let applies = transfer.kind == Kind::Restore && !matches!(transfer.stage, Stage::Failed | Stage::Cancelled);
+        (applies && !self.services.get(&instance.service)?.current.spec.singleton).then(|| {
+            format!(
+                "`{}` is down, but `{instance}` may still accept writes there, which the restored instance will lack; \
+                 make sure that the host is off",
+                self.shown(&from)
+            )
+        })
     }
 
     pub(crate) fn volume_problems(&self) -> Vec<Problem> {
