@@ -479,6 +479,15 @@ impl Keeper {
         }
     }
 
+    /// Moves the published ports of a run that is about to stop, if it has a successor.
+    fn hand_over_ports(&self, run: RunId) {
+        if let Some(old) = self.instances.get(&run)
+            && self.instances.values().any(|other| old.is_succeeded_by(other))
+        {
+            old.hand_over_ports();
+        }
+    }
+
     fn obey(&mut self, request: Request, given: Vec<OwnedFd>) {
         match request {
             Request::Hello { oldest, newest } => self.greet(oldest, newest),
@@ -491,11 +500,7 @@ impl Keeper {
                 if let Some(plan) = self.instances.get(&run).map(Instance::plan).filter(|plan| plan.check.is_none()) {
                     self.break_freeze(&plan.instance.clone(), "the instance was stopped during the freeze");
                 }
-                if let Some(old) = self.instances.get(&run)
-                    && self.instances.values().any(|other| old.is_succeeded_by(other))
-                {
-                    old.hand_over_ports();
-                }
+                self.hand_over_ports(run);
                 // The node notices a timeout too, and many programs abort on a second signal.
                 if let Some(instance) = self.instances.get_mut(&run).filter(|instance| !instance.is_timed_out()) {
                     let log = self.logs.get_mut(&instance.plan().log_dir);
@@ -508,6 +513,7 @@ impl Keeper {
             }
             Request::Kill { run } => {
                 self.prepared.take_fallback(&run);
+                self.hand_over_ports(run);
                 self.kill(run);
             }
             Request::Acknowledge { run } => self.acknowledge(run),

@@ -1,9 +1,9 @@
 //! A network per instance. Every node that runs as root is in a network namespace that its test made.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -54,7 +54,10 @@ fn deploy(cluster: &Cluster, name: &str, who: &str, fields: &str) -> Answer {
 /// The page at this address, as seen from a namespace.
 fn page(from: &Namespace, address: impl Into<SocketAddr>) -> Option<String> {
     let address = address.into();
-    let mut stream = from.inside(|| TcpStream::connect_timeout(&address, SILENCE)).ok()?;
+    read_page(from.inside(|| TcpStream::connect_timeout(&address, SILENCE)).ok()?)
+}
+
+fn read_page(mut stream: TcpStream) -> Option<String> {
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     stream.write_all(b"GET /cgi-bin/who HTTP/1.0\r\n\r\n").ok()?;
     let mut response = String::new();
@@ -255,10 +258,16 @@ fn a_published_port_survives_updates_and_failures() {
         let slow = format!("{fields}, preStart: [sleep, '1']");
         let cluster = &cluster;
         scope.spawn(move || deploy(cluster, "web", "v2", &slow).done());
-        eventually("the new run to get the port", || {
-            assert!(host.inside(|| TcpStream::connect(port)).is_ok(), "a connection was refused");
-            page(&host, port).filter(|page| page.starts_with("v2"))
-        });
+        // A gap would be short, so the requests follow each other at once. The image's stop signal, SIGKILL, may reset
+        // one that is in progress.
+        let request = || match host.inside(|| TcpStream::connect(port)) {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => None,
+            connected => read_page(connected.expect("a connection")),
+        };
+        let began = Instant::now();
+        while !request().is_some_and(|page| page.starts_with("v2")) {
+            assert!(began.elapsed() < WAIT_MAX, "the new run does not get the port");
+        }
     });
 
     let run = cluster[0].running("web", 1).remove(0).run;
