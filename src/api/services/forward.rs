@@ -112,3 +112,22 @@ async fn open(state: &ApiState, name: &ServiceName, port: &Port) -> Result<(Sess
     let session = Session::ask(&*state.sessions, one.node_key, &question).await;
     Ok((session.map_err(|why| Refusal::unavailable(format!("cannot reach node `{}`: {why}", one.node)))?, instance))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use narun_engine::view::{InstanceState, InstanceView, View};
+
+    use super::*;
+    use crate::testing::{instance, view};
+
+    #[test]
+    fn a_port_is_forwarded_to_an_instance_that_is_not_ready_but_never_to_replaced_data() {
+        let unready = InstanceView { ready: false, ..instance(0, "n1", InstanceState::Running) };
+        let name = unready.service.clone();
+        let is_chosen = |one| endpoints::forwarded(&View { instances: Arc::new(vec![one]), ..view() }, &name).is_some();
+        assert!(is_chosen(unready.clone()));
+        assert!(!is_chosen(InstanceView { superseded: true, ..unready }));
+    }
+}

@@ -10,6 +10,7 @@ use narun_engine::endpoints;
 use narun_engine::input::{Departing, Request, WhichVolumes};
 use narun_engine::snapshots::{self, Take};
 use narun_engine::transfers::{Places, TransferRequest, TransferView};
+use narun_engine::view::NodeStatus;
 use narun_spec::backup::{Backup, Consistency, Failover, Retention};
 
 use super::*;
@@ -203,7 +204,7 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
             let (table, _) = world.hosts[other].keeper.proxies().serving().unwrap();
             table.services[&service_name("db")].backends.len()
         };
-        deployed(world, other, routed("m2")).await;
+        deployed(world, other, routed("m2").program(Program::Stubborn)).await;
         world.run_for(Duration::from_secs(60)).await;
         world.crash(home).await;
         world.run_for(Duration::from_secs(30)).await;
@@ -214,16 +215,23 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
         transferred(world, other, restore).await;
         assert_eq!(backends(world), 0);
         assert!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning.is_some());
-        // Its last report says that it is ready, and it takes a while to stop.
+        // Its last report says that it is ready, and it takes a while to stop. The report of its exit may arrive after
+        // that of the volumes being set aside, but it accepts no connection by then.
         world.start(home).await;
+        let mut was_back = false;
         watch(world, Duration::from_secs(30), |world| {
-            assert_eq!(backends(world), 0);
-            let view = world.view(other);
-            assert!(endpoints::serving(&view, view.service("db").unwrap()).is_empty());
-            let forwarded = endpoints::forwarded(&view, &service_name("db"));
-            assert!(forwarded.is_none_or(|one| one.node != world.hosts[home].name), "{forwarded:?}");
+            if hosts(world).contains(&home) {
+                let view = world.view(other);
+                let old = view.instances_of(&service_name("db")).iter().find(|one| one.node == world.hosts[home].name);
+                was_back |= old.is_some_and(|one| one.node_status == NodeStatus::Alive);
+                assert!(old.is_none_or(|one| one.superseded), "{old:?}");
+                assert!(endpoints::serving(&view, view.service("db").unwrap()).is_empty());
+                assert_eq!(backends(world), 0);
+            }
         })
         .await;
+        assert!(was_back, "the instance has stopped before its node was seen again");
+        assert_eq!(backends(world), 0);
         assert_eq!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning, None);
     });
 }
