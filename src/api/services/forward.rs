@@ -15,6 +15,7 @@ use narun_core::refusal::Refusal;
 use narun_core::traffic::Port;
 use narun_engine::access::Intent;
 use narun_engine::endpoints;
+use narun_engine::view::{InstanceState, InstanceView};
 use narun_node::sessions::{Question, Session};
 use narun_spec::{RunMode, ServiceSpec};
 
@@ -99,8 +100,12 @@ fn port_of(spec: &ServiceSpec, written: Option<&str>) -> Result<Port, Refusal> {
 async fn open(state: &ApiState, name: &ServiceName, port: &Port) -> Result<(Session, InstanceId), Refusal> {
     let view = state.node.view();
     let one = endpoints::forwarded(&view, name).ok_or_else(|| {
-        Refusal::unavailable(format!("`{name}` has no running instance"))
-            .hint(format!("`narun why {name}` shows the cause"))
+        let is_outdated = |one: &InstanceView| one.state == InstanceState::Running && one.superseded;
+        let text = match view.instances_of(name).iter().any(is_outdated) {
+            true => format!("`{name}` runs only on data that a restore or move has replaced"),
+            false => format!("`{name}` has no running instance"),
+        };
+        Refusal::unavailable(text).hint(format!("`narun why {name}` shows the cause"))
     })?;
     let version = view.nodes.iter().find(|node| node.key == one.node_key).and_then(|node| node.version.as_ref());
     if !version.is_some_and(|version| Feature::OneOffs.is_in(version)) {
@@ -117,7 +122,7 @@ async fn open(state: &ApiState, name: &ServiceName, port: &Port) -> Result<(Sess
 mod tests {
     use std::sync::Arc;
 
-    use narun_engine::view::{InstanceState, InstanceView, View};
+    use narun_engine::view::View;
 
     use super::*;
     use crate::testing::{instance, view};

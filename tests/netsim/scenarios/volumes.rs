@@ -192,6 +192,13 @@ fn the_snapshots_of_an_empty_replacement_do_not_displace_those_of_the_lost_data(
 
 #[test]
 fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere() {
+    // The first is seen running after its node has returned. The report of the second's exit may arrive after that of
+    // its volumes being set aside.
+    outlives_its_node(Program::Stubborn);
+    outlives_its_node(Program::Runs);
+}
+
+fn outlives_its_node(program: Program) {
     with_backups("an_instance_that_outlives_its_node", "*/10 * * * * *", None, async |world, home, other| {
         world.hosts[other].has_ingress = true;
         world.crash(other).await;
@@ -204,7 +211,7 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
             let (table, _) = world.hosts[other].keeper.proxies().serving().unwrap();
             table.services[&service_name("db")].backends.len()
         };
-        deployed(world, other, routed("m2").program(Program::Stubborn)).await;
+        deployed(world, other, routed("m2").program(program)).await;
         world.run_for(Duration::from_secs(60)).await;
         world.crash(home).await;
         world.run_for(Duration::from_secs(30)).await;
@@ -215,23 +222,19 @@ fn an_instance_that_outlives_its_node_gets_no_requests_after_a_restore_elsewhere
         transferred(world, other, restore).await;
         assert_eq!(backends(world), 0);
         assert!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning.is_some());
-        // Its last report says that it is ready, and it takes a while to stop. The report of its exit may arrive after
-        // that of the volumes being set aside, but it accepts no connection by then.
+        // Its last report says that it is ready.
         world.start(home).await;
         let mut was_back = false;
         watch(world, Duration::from_secs(30), |world| {
-            if hosts(world).contains(&home) {
-                let view = world.view(other);
-                let old = view.instances_of(&service_name("db")).iter().find(|one| one.node == world.hosts[home].name);
-                was_back |= old.is_some_and(|one| one.node_status == NodeStatus::Alive);
-                assert!(old.is_none_or(|one| one.superseded), "{old:?}");
-                assert!(endpoints::serving(&view, view.service("db").unwrap()).is_empty());
-                assert_eq!(backends(world), 0);
-            }
+            let view = world.view(other);
+            let old = view.instances_of(&service_name("db")).iter().find(|one| one.node == world.hosts[home].name);
+            was_back |= hosts(world).contains(&home) && old.is_some_and(|one| one.node_status == NodeStatus::Alive);
+            assert!(old.is_none_or(|one| one.superseded), "{old:?}");
+            assert!(endpoints::serving(&view, view.service("db").unwrap()).is_empty());
+            assert_eq!(backends(world), 0);
         })
         .await;
-        assert!(was_back, "the instance has stopped before its node was seen again");
-        assert_eq!(backends(world), 0);
+        assert!(was_back || program != Program::Stubborn, "the instance has stopped before its node was seen again");
         assert_eq!(transfers(world, other, TransferRequest::List).await.unwrap()[0].warning, None);
     });
 }

@@ -59,16 +59,25 @@ impl ClusterState {
     pub(crate) fn is_superseded(&self, service: &Service, index: u32, node: &NodeKey) -> bool {
         let instance = &InstanceId { service: service.name.clone(), index };
         let Some(custody) = self.transfers.all.get(instance) else { return false };
+        let away = self.switched(service, custody).filter(|it| it.to != *node);
         // The replaced volumes are recorded only at the end of a transfer.
-        let is_leaving = |it: &Transfer| it.stage == Stage::Switched && it.from == Some(*node) && it.to != *node;
-        self.switched(service, custody).is_some_and(is_leaving) || self.has_replaced_volume(service, instance, node)
+        let is_leaving = |it: &Transfer| it.stage == Stage::Switched && it.from == Some(*node);
+        // The report that they have been set aside may arrive before that of the instance's exit.
+        let has_left = |it: &Transfer| {
+            (it.from == Some(*node) || custody.replaced.iter().any(|one| one.node == *node))
+                && self.held_by(service, instance, node).next().is_none()
+        };
+        away.is_some_and(|it| is_leaving(it) || has_left(it)) || self.has_replaced_volume(service, instance, node)
     }
 
     fn has_replaced_volume(&self, service: &Service, instance: &InstanceId, node: &NodeKey) -> bool {
-        self.reports.volumes_on(node).iter().any(|held| {
-            (&held.id.instance, held.id.origin) == (instance, service.current.revision.origin)
-                && self.replaced(node, held).is_some()
-        })
+        self.held_by(service, instance, node).any(|held| self.replaced(node, held).is_some())
+    }
+
+    /// The volumes that a node reports for an instance of this service.
+    fn held_by(&self, service: &Service, instance: &InstanceId, node: &NodeKey) -> impl Iterator<Item = &HeldVolume> {
+        let own = (instance, service.current.revision.origin);
+        self.reports.volumes_on(node).iter().filter(move |held| (&held.id.instance, held.id.origin) == own)
     }
 
     /// The record of a volume that a transfer has left behind.
