@@ -161,6 +161,14 @@ def excluded_dependencies(crates: list[Crate]) -> Iterator[str]:
         yield "narun-cli imports the server; what both need belongs in narun-describe"
 
 
+def platform_dependencies(crate: Crate) -> Iterator[str]:
+    """The client's build for Linux stands in for that for macOS, so both must have the same dependencies."""
+    for target, table in crate.manifest.get("target", {}).items():
+        for name, dependency in table.get("dependencies", {}).items():
+            if not dependency.get("optional"):
+                yield f"{crate.name} depends on {name} only for `{target}`; list it for all, or make it optional"
+
+
 def bypassed_patches(root: Table) -> Iterator[str]:
     """Cargo ignores a patch whose version a dependency does not accept."""
     for package in tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]:
@@ -230,6 +238,7 @@ def main() -> None:
     problems = [
         *upward_dependencies(crates),
         *excluded_dependencies(crates),
+        *(problem for crate in crates for problem in platform_dependencies(crate)),
         *bypassed_patches(root),
         *unused_dependencies(declared, crates),
         *unused_features(declared, crates),
