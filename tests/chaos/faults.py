@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signals
+from tempfile import TemporaryDirectory
 
 from .buckets import WRONG_RESPONSES
 from .hosts import CLUSTER_PORT, DISK_SIZE, TUNNEL_PORT, Host
@@ -120,8 +121,15 @@ def unmount_volumes(target: Target) -> Iterator[None]:
         volumes.mkdir(exist_ok=True)
         execute("mount", "-t", "tmpfs", "-o", f"mode={volumes.stat().st_mode & 0o777:o}", "empty", volumes)
     yield
-    with power_off(target):
+    with power_off(target), TemporaryDirectory(dir=target.host.disk) as saved:
+        # The disk would hide a volume that was restored meanwhile, so the operator copies it there.
+        restored = {mark.parent.name for mark in volumes.glob("*/.*.mark")}
+        for instance in restored:
+            execute("cp", "--archive", volumes / instance, saved)
         execute("umount", "--lazy", volumes)
+        for instance in restored:
+            shutil.rmtree(volumes / instance, ignore_errors=True)
+            execute("mv", f"{saved}/{instance}", volumes)
 
 
 def respond_wrongly(target: Target, response: str) -> AbstractContextManager[None]:
