@@ -102,6 +102,25 @@ fn up_reports_a_rollback_that_fails() {
 }
 
 #[test]
+fn a_manual_rollback_that_fails_stays_and_recovers() {
+    let cluster = Cluster::start(1);
+    let (node, broken) = (&cluster[0], cluster.dir().join("broken").display().to_string());
+    for script in [format!("test ! -e {broken} && exec sleep 600"), "exec sleep 600".to_owned()] {
+        let part = json!({ "source": "none", "command": "/bin/sh", "args": ["-c", script] });
+        let app = json!({ "name": "shop", "services": { "a": part } });
+        node.ok(&["up", &cluster.file("shop/narun.yaml", app.to_string())]);
+    }
+    fs::write(&broken, "").unwrap();
+    node.run(&["app", "rollback", "shop", "1"]).refused(1, &["itself a rollback", "continues"]);
+
+    fs::remove_file(broken).unwrap();
+    let revision = eventually("the rollback to become healthy", || {
+        Some(node.json(&["app", "info", "shop"])["revision"].clone()).filter(|it| it["outcome"] == "healthy")
+    });
+    assert_eq!((&revision["revision"], &revision["like"]), (&json!(3), &json!(1)));
+}
+
+#[test]
 fn a_procfile_works_as_it_is() {
     let cluster = Cluster::start(1);
     let web = "web: echo \"port $PORT, key ${#KEY}\"; exec python3 -m http.server -b 127.0.0.1 $PORT\r\n";

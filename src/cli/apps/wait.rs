@@ -7,7 +7,7 @@ use futures::FutureExt;
 use serde_json::json;
 use tokio::time::Instant;
 
-use narun_client::wire::apps::{App, AppPart, AppRevised, AppWait, PartRevised};
+use narun_client::wire::apps::{App, AppPart, AppRevised, AppRevision, AppWait, PartRevised};
 use narun_client::wire::states::{AppOutcome, NodeStatus, PartChange, PartState};
 use narun_client::wire::{Instance, WaitFor};
 use narun_client::{Client, ClientError};
@@ -190,7 +190,7 @@ impl Rollout<'_> {
             },
             _ => None,
         };
-        let what = self.outcome_text(&revision.outcome, rollback.as_ref());
+        let what = self.outcome_text(revision, rollback.as_ref());
         let rollback = rollback.map(|(app, _)| app);
         let mut message = format!("revision {} of the app `{name}` {what}", revision.revision);
         let Some(failure) = &revision.failure else {
@@ -215,8 +215,12 @@ impl Rollout<'_> {
         Failure::failed(message).hint(hint)
     }
 
-    fn outcome_text(&self, outcome: &AppOutcome, rollback: Option<&(App, bool)>) -> String {
-        match (outcome, rollback) {
+    fn outcome_text(&self, revision: &AppRevision, rollback: Option<&(App, bool)>) -> String {
+        match (&revision.outcome, rollback) {
+            (AppOutcome::Failed, _) if revision.like.is_some() => {
+                "failed and stays, because it is itself a rollback; its rollout continues if the part recovers"
+                    .to_owned()
+            }
             (AppOutcome::Failed, _) if self.before.is_empty() => "failed".to_owned(),
             (AppOutcome::Failed, _) => {
                 "failed and stays, with `rollback: never` or for lack of a healthy one".to_owned()
