@@ -38,11 +38,11 @@ pub(super) struct Assignment {
 }
 
 /// The versions of everything that decides who should hold which lease.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 struct Basis {
     wants: u64,
     sessions: u64,
-    closing: usize,
+    late: Vec<SessionId>,
     clocks: u64,
     leases: u64,
     is_upgraded: bool,
@@ -64,7 +64,7 @@ impl Assignment {
         let basis = Basis {
             wants: wants.version,
             sessions: machine.sessions_changed(),
-            closing: renewals.closing(),
+            late: renewals.late(),
             clocks: clocks.version(),
             leases: machine.leases_changed(),
             is_upgraded: machine.is_upgraded(),
@@ -85,8 +85,8 @@ impl Assignment {
 
     /// Whether to scan all leases. While moves are pending, changes of the leases alone are expected and need no scan.
     fn is_stale(&self, now: Mono, basis: &Basis) -> bool {
-        let Some(before) = self.basis else { return true };
-        let is_other = before != Basis { leases: before.leases, ..*basis };
+        let Some(before) = &self.basis else { return true };
+        let is_other = *before != Basis { leases: before.leases, ..basis.clone() };
         let are_moves_over = self.misplaced.is_empty() || now.since(self.scanned) >= PROPOSE_AGAIN;
         is_other || (before.leases != basis.leases && are_moves_over)
     }

@@ -38,7 +38,7 @@ use crate::rules::Rules;
 use crate::time::LedgerTime;
 use crate::timetable::Timetable;
 
-pub use self::renewals::SESSION_TTL;
+pub use self::renewals::{SESSION_TTL, SINGLETON_TTL};
 
 /// How far ahead of the voters' time a slot may be decided: the maximum clock skew of a lease holder.
 pub const EARLY_MAX: Duration = Duration::from_secs(2);
@@ -148,7 +148,7 @@ impl Leader {
     }
 
     /// Records that the previous leader fell silent. Its cron leases move unless it renews its session first. The
-    /// session keeps its full [`SESSION_TTL`], and with it the node's singletons and runs.
+    /// session keeps its full TTL, and with it the node's singletons and runs.
     pub fn note_silent(&mut self, node: &NodeKey, machine: &Machine) {
         if let Some(session) = machine.session_of(node) {
             self.renewals.note_silent(session);
@@ -202,7 +202,7 @@ impl Leader {
         self.clocks.judge(voters, mono.since(self.base.0));
         self.clocks.note_own(now.wall, mono);
 
-        let mut commands = self.renewals.overdue(mono);
+        let mut commands = self.renewals.overdue(mono, machine);
         if machine.is_due(time) && is_to_propose(&mut self.ticked, mono) {
             commands.push(Command::Tick);
         }

@@ -8,10 +8,15 @@ use narun_core::time::Mono;
 use super::is_to_propose;
 use crate::command::{Command, SessionId};
 use crate::machine::Machine;
+use crate::rules::Rules;
 
 /// How long a session lasts without a renewal. Four renewals may be lost or late before a node loses its leases, and a
 /// failed node blocks its cron jobs for at most two seconds.
 pub const SESSION_TTL: Duration = Duration::from_secs(2);
+
+/// Replaces [`SESSION_TTL`] from [`Rules::V0_14`] on for a session that holds a singleton, which is killed before its
+/// session ends. No renewal succeeds for up to four seconds after the leader has fallen silent.
+pub const SINGLETON_TTL: Duration = Duration::from_secs(6);
 
 /// Gap between beats after which this host counts as having been paused: two and a half intervals. It read no renewals
 /// during the pause, so missing ones are not the nodes' fault.
@@ -30,6 +35,8 @@ pub(super) struct Renewals {
 #[derive(Debug)]
 struct Renewal {
     renewed: Mono,
+    /// Whether [`SESSION_TTL`] has passed since then. The session then keeps only what no other can take.
+    is_late: bool,
     /// When closing the session was last proposed.
     closing: Option<Mono>,
     /// Whether the node fell silent as the previous leader, and has not renewed since.
@@ -38,7 +45,7 @@ struct Renewal {
 
 impl Renewal {
     fn at(renewed: Mono) -> Self {
-        Self { renewed, closing: None, is_silent: false }
+        Self { renewed, is_late: false, closing: None, is_silent: false }
     }
 }
 
@@ -79,17 +86,21 @@ impl Renewals {
     }
 
     /// Proposes closing the sessions that were not renewed in time.
-    pub(super) fn overdue(&mut self, now: Mono) -> Vec<Command> {
+    pub(super) fn overdue(&mut self, now: Mono, machine: &Machine) -> Vec<Command> {
         let overdue = self.sessions.iter_mut().filter_map(|(session, renewal)| {
-            let is_over = renewal.closing.is_some() || now.since(renewal.renewed) > SESSION_TTL;
+            let silence = now.since(renewal.renewed);
+            renewal.is_late = renewal.closing.is_some() || silence > SESSION_TTL;
+            let lasts_longer = || machine.rules() >= Rules::V0_14 && machine.holds_singleton(*session);
+            let is_over =
+                renewal.closing.is_some() || (renewal.is_late && (silence > SINGLETON_TTL || !lasts_longer()));
             (is_over && is_to_propose(&mut renewal.closing, now)).then_some(Command::Close { session: *session })
         });
         overdue.collect()
     }
 
-    /// Whether a session is open and not being closed.
+    /// Whether a session is open and was renewed in time.
     pub(super) fn is_here(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|renewal| renewal.closing.is_none())
+        self.sessions.get(&session).is_some_and(|renewal| !renewal.is_late)
     }
 
     /// See [`super::Leader::note_silent`].
@@ -99,11 +110,11 @@ impl Renewals {
 
     /// Whether the session's node fell silent as the previous leader, and has not renewed since.
     pub(super) fn is_silent(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|renewal| renewal.is_silent && renewal.closing.is_none())
+        self.sessions.get(&session).is_some_and(|renewal| renewal.is_silent && !renewal.is_late)
     }
 
-    /// The number of sessions being closed.
-    pub(super) fn closing(&self) -> usize {
-        self.sessions.values().filter(|renewal| renewal.closing.is_some()).count()
+    /// The sessions that were not renewed in time.
+    pub(super) fn late(&self) -> Vec<SessionId> {
+        self.sessions.iter().filter(|(_, renewal)| renewal.is_late).map(|(session, _)| *session).collect()
     }
 }

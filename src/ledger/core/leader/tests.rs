@@ -237,6 +237,29 @@ fn a_silent_leader_loses_its_cron_leases_at_once_and_its_singletons_after_a_full
 }
 
 #[test]
+fn a_silent_holder_of_a_singleton_loses_its_cron_leases_first() {
+    let mut cluster = Cluster::of(3);
+    cluster.wants.rules = Rules::V0_14;
+    cluster.want(cron("tick"), &[2, 3]);
+    cluster.want(singleton("db"), &[2, 3]);
+    cluster.live(SECOND);
+    let holders = |cluster: &Cluster| [cron("tick"), singleton("db")].map(|lease| cluster.holder(&lease));
+    cluster.up.remove(&2);
+    // Each renewal restores the full time.
+    for _ in 0..2 {
+        assert!(cluster.renew(2));
+        cluster.round();
+        assert_eq!(holders(&cluster), [Some(node(2)); 2]);
+        cluster.live(SESSION_TTL + 2 * ROUND);
+        assert_eq!(holders(&cluster), [Some(node(3)), Some(node(2))]);
+        cluster.live(SINGLETON_TTL.saturating_sub(SESSION_TTL + 2 * ROUND));
+        assert_eq!(holders(&cluster), [Some(node(3)), Some(node(2))]);
+    }
+    cluster.live(3 * ROUND);
+    assert_eq!(holders(&cluster), [Some(node(3)); 2]);
+}
+
+#[test]
 fn a_silent_leader_that_renews_keeps_its_leases() {
     let mut cluster = after_a_silent_leader();
     cluster.proposed.clear();

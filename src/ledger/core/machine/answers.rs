@@ -65,6 +65,12 @@ impl Machine {
         }
     }
 
+    /// Whether a session holds the lease of any singleton.
+    pub fn holds_singleton(&self, session: SessionId) -> bool {
+        let mut leases = self.index.leases.get(&session).into_iter().flatten();
+        leases.any(|lease| matches!(lease, LeaseKey::Singleton(_)))
+    }
+
     /// All cron jobs, including those whose spec was deleted.
     pub fn cron_jobs(&self) -> impl Iterator<Item = &CronKey> {
         self.state.cron_jobs.keys()

@@ -51,6 +51,7 @@ use self::session::{ASK_AGAIN, SessionRenewal};
 use self::under_way::UnderWay;
 use crate::command::{Command, CommandError, CronKey, Decide, LeaseKey, Reply};
 use crate::job::Job;
+use crate::leader::{SESSION_TTL, SINGLETON_TTL};
 use crate::question::{Answer, Question, RunRequest};
 use crate::rules::Rules;
 use crate::run::{Fence, OnNodeLoss, Overlap, Run, Trigger};
@@ -232,10 +233,17 @@ impl Runner {
         &self.singletons
     }
 
-    /// The time until which this node's session is guaranteed to last, so that no other node can hold its leases.
-    /// `None` without a session.
+    /// The time until which this node's session is guaranteed to last, whatever it holds. `None` without a session.
     pub fn sure_until(&self) -> Option<Mono> {
         self.session.sure_until()
+    }
+
+    /// The time until which no other node can hold any of the [singletons](Self::singletons) that this node is not
+    /// releasing. The response to the last renewal has shown both those leases and the rules, so every leader that can
+    /// close the session knows them.
+    pub fn singletons_sure_until(&self) -> Option<Mono> {
+        let ttl = if self.rules >= Some(Rules::V0_14) { SINGLETON_TTL } else { SESSION_TTL };
+        self.sure_until().map(|until| until + ttl.saturating_sub(SESSION_TTL))
     }
 
     /// Whether this node has requested the release of a lease. Another node may then hold it at any moment.

@@ -64,7 +64,7 @@ impl Component for Singletons {
     /// Sends lease extensions to the keeper, and releases leases that should move to another node.
     fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
         let runner = cluster.runs.runner();
-        let sure = runner.sure_until();
+        let sure = runner.singletons_sure_until();
         if std::mem::replace(&mut self.told, sure) != sure {
             for run in self.held.keys().flat_map(|name| cluster.instances.runs_of(name)) {
                 out.act_all(sure.map(|until| Effect::Extend { run, until }));
@@ -82,7 +82,7 @@ impl Component for Singletons {
 
     /// When the held leases stop being certain.
     fn next_deadline(&self, cluster: &ClusterState) -> Option<Mono> {
-        cluster.runs.runner().sure_until().filter(|until| !self.held.is_empty() && *until > cluster.now.mono)
+        cluster.runs.runner().singletons_sure_until().filter(|until| !self.held.is_empty() && *until > cluster.now.mono)
     }
 }
 
@@ -109,7 +109,7 @@ impl ClusterState {
     pub(crate) fn held_lease(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
         let (lease, runner) = (LeaseKey::Singleton(name.clone()), self.runs.runner());
         let fence = *runner.singletons().get(&lease).filter(|_| !runner.is_releasing(&lease))?;
-        Some((runner.sure_until().filter(|until| *until > self.now.mono)?, fence))
+        Some((runner.singletons_sure_until().filter(|until| *until > self.now.mono)?, fence))
     }
 
     /// Until when this node may run a singleton, and with which fence. `None` if it may not.

@@ -48,6 +48,23 @@ fn a_singleton_gets_its_grace_period_when_its_lease_is_no_longer_wanted() {
 }
 
 #[test]
+fn a_singleton_keeps_running_when_the_leader_on_another_host_falls_silent() {
+    for is_cut_off in [false, true] {
+        scenario_with_ledger("a_singleton_outlasts_a_silent_leader", 3, async |mut world| {
+            world.run_for(Duration::from_secs(10)).await;
+            let leader = leader(&world).expect("one leads");
+            deployed(&mut world, 0, Deployment { placement: on(&[(leader + 1) % 3], 1), ..singleton("a") }).await;
+            let run = only_run(&mut world).await;
+            match is_cut_off {
+                true => world.fabric.partition(&[world.hosts[leader].key]),
+                false => world.kill(leader).await,
+            }
+            watch(&mut world, Duration::from_secs(15), |world| assert_eq!(runs(world), [run])).await;
+        });
+    }
+}
+
+#[test]
 fn a_singleton_starts_after_the_instances_of_its_earlier_revision_have_exited() {
     scenario_with_ledger("a_singleton_starts_after_earlier_instances", 3, async |mut world| {
         // The volumes of the first instance bind the singleton to a node on which nothing has to stop.

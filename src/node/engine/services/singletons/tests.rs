@@ -5,6 +5,7 @@ use std::time::Duration;
 use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{InstanceId, NodeName, VolumeId};
 use narun_core::plan::Kept;
+use narun_ledger_core::leader::SINGLETON_TTL;
 
 use super::*;
 use crate::input::{FilesEvent, Input, Request};
@@ -38,7 +39,7 @@ fn it_runs_under_a_lease_that_is_put_off_with_each_renewal() {
     let last = solo.extended.last().expect("renewals go on").1;
     assert!(last > until && last > solo.node.now.mono, "{last:?} at {:?}", solo.node.now.mono);
     let of_session = last.since(solo.node.now.mono);
-    assert!(of_session < narun_ledger_core::leader::SESSION_TTL - Duration::from_millis(500), "{of_session:?}");
+    assert!(of_session < SINGLETON_TTL - Duration::from_millis(500), "{of_session:?}");
 }
 
 #[test]
@@ -52,7 +53,7 @@ fn nothing_is_started_without_a_ledger_and_nothing_is_put_off() {
     let run = solo.launched[0].run;
     solo.is_dark = true;
     let before = solo.extended.len();
-    solo.wait(Duration::from_secs(3));
+    solo.wait(SINGLETON_TTL);
     assert!(solo.extended.len() <= before + 1, "what was asked for before may still have been answered");
     assert_eq!(solo.signals, [(run, 15)], "it is stopped here too");
     solo.end(run, 0);
