@@ -76,6 +76,8 @@ pub(crate) struct Deployment {
     pub(crate) pre_deploy: Option<Program>,
     /// The host of a plain HTTP route.
     pub(crate) route: Option<String>,
+    /// The services that it calls. With `Some`, it has a port for its own callers.
+    pub(crate) connect: Option<Vec<ServiceName>>,
 }
 
 impl Deployment {
@@ -103,6 +105,7 @@ impl Deployment {
             start_first: false,
             pre_deploy: None,
             route: None,
+            connect: None,
         }
     }
 
@@ -124,6 +127,11 @@ impl Deployment {
 
     pub(crate) fn routed(mut self, host: &str) -> Self {
         self.route = Some(host.to_owned());
+        self
+    }
+
+    pub(crate) fn connected(mut self, services: &[&str]) -> Self {
+        self.connect = Some(services.iter().map(|name| service_name(name)).collect());
         self
     }
 
@@ -255,6 +263,12 @@ impl Deployment {
             let text = format!("{{name: a, tag: a, ports: [{{name: http}}], {routes}}}");
             let routed = ServiceSpec::parse(&text).expect("the simulator's routes are valid");
             (spec.ports, spec.traffic) = (routed.ports, routed.traffic);
+        }
+        if let Some(services) = &self.connect {
+            let services: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
+            let text = format!("{{name: a, tag: a, ports: [{{name: http}}], connect: [{}]}}", services.join(", "));
+            let connected = ServiceSpec::parse(&text).expect("the simulator's calls are valid");
+            (spec.ports, spec.traffic.connect) = (connected.ports, connected.traffic.connect);
         }
         sound(spec)
     }

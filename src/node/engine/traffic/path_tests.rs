@@ -152,9 +152,8 @@ fn an_ingress_node_withdraws_for_a_closed_tunnel_but_not_for_a_route_that_fails_
 #[test]
 fn a_minority_withdraws_when_it_has_lost_a_singleton_that_it_calls() {
     let ([mut a, mut b], [near, _], _) = two_ingress_nodes("n1");
-    a.deploy("{name: db, tag: v1, singleton: true}").unwrap();
-    let vacant = |name| status(Paths { vacant: [ServiceName::new(name).unwrap()].into(), ..Paths::default() });
-    a.input(Input::Proxy(near, vacant("db")));
+    // As after a reboot, the proxy has never seen an instance of it.
+    a.deploy(&format!("{{name: db, tag: v1, singleton: true, {}}}", ROUTED.replace("a.test", "db.test"))).unwrap();
     wait(&mut a, &mut b, 6);
     assert_eq!(a.withdrawal(), None);
 
@@ -168,7 +167,8 @@ fn a_minority_withdraws_when_it_has_lost_a_singleton_that_it_calls() {
     assert_eq!(a.withdrawal(), Some(Withdrawal::CutOff));
 
     // Another service is vacant for a cause that the majority would have too.
-    a.input(Input::Proxy(near, vacant("web")));
+    a.request(Request::Stop { service: ServiceName::new("db").unwrap() }).unwrap();
+    a.input(Input::Proxy(near, status(Paths { vacant: [web()].into(), ..Paths::default() })));
     assert_eq!(a.sent_table().unwrap().withdrawal, None);
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::paths::Paths;
-use narun_core::traffic::Port;
+use narun_core::traffic::{Backend, Port, Table};
 use narun_crdt::roster::State;
 use narun_spec::traffic::Target;
 
@@ -93,10 +93,8 @@ impl ClusterState {
 
     /// Whether load balancers should prefer the other ingress nodes, because this one cannot reach some instances or
     /// has a broken port. Of the ingress nodes that see each other, at least one is never cut off.
-    pub(super) fn is_cut_off(&self, own: &Paths) -> bool {
-        // A minority has no ready instance of a singleton, wherever the majority runs it.
-        let is_singleton = |name: &ServiceName| self.services.get(name).is_some_and(|it| it.current.spec.singleton);
-        let lacks_service = !own.stranded.is_empty() || own.vacant.iter().any(is_singleton);
+    pub(super) fn is_cut_off(&self, own: &Paths, table: &Table) -> bool {
+        let lacks_service = !own.stranded.is_empty() || self.lacks_singleton(table);
         if !lacks_service && !own.has_broken_port() {
             return false;
         }
@@ -105,13 +103,10 @@ impl ClusterState {
         let does_better = |other: &NodeKey| {
             let is_candidate = self.is_up(other) && self.drain_of(other) == Drain::No;
             let Some(theirs) = self.reports.paths().get(other).filter(|_| is_candidate) else { return false };
-
-            let reaches =
-                |home: &NodeKey| home == other || self.name_of(home).is_some_and(|home| theirs.reached.contains(home));
-            let mut homes = own.stranded.difference(&theirs.stranded).flat_map(|service| self.ready_nodes(service));
+            let mut only_here = own.stranded.difference(&theirs.stranded);
             !theirs.has_broken_port()
                 && theirs.stranded.is_subset(&own.stranded)
-                && (own.has_broken_port() || homes.any(|home| *home != self.me && self.is_up(home) && reaches(home)))
+                && (own.has_broken_port() || only_here.any(|service| self.has_path(other, service)))
         };
         // A minority takes itself to be the side that is cut off. Half of the members do if they have nothing to lose.
         let seen = members.keys().filter(|node| **node == self.me || self.is_up(node)).count();
@@ -119,5 +114,27 @@ impl ClusterState {
             || self.traffic.routed.keys().all(|it| !self.gets_requests(it) || own.stranded.contains(it));
         let is_isolated = seen * 2 < members.len() || (seen * 2 == members.len() && serves_nothing());
         others().any(|other| does_better(other) || (is_isolated && lacks_service && !self.is_up(other)))
+    }
+
+    /// Whether this node calls a singleton that should run and has no ready instance. A minority has none, wherever
+    /// the majority runs it.
+    fn lacks_singleton(&self, table: &Table) -> bool {
+        let should_run = |it: &Service| it.current.spec.singleton && it.wants_instances();
+        let is_ready = |name| table.services.get(name).is_some_and(|it| it.backends.iter().any(Backend::is_ready));
+        table.called().into_iter().any(|name| self.services.get(name).is_some_and(should_run) && !is_ready(name))
+    }
+
+    /// Whether a request to an ingress node can reach a service without this node: directly, or through a program on
+    /// another node that calls the service.
+    fn has_path(&self, ingress: &NodeKey, service: &ServiceName) -> bool {
+        let reaches = |from: &NodeKey, to: &NodeKey| {
+            let (paths, name) = (self.reports.paths().get(from), self.name_of(to));
+            *to != self.me && (from == to || paths.zip(name).is_some_and(|(paths, to)| paths.reached.contains(to)))
+        };
+        self.live_paths().any(|(caller, paths)| {
+            (caller == ingress || (reaches(ingress, caller) && self.calls(caller, service)))
+                && !paths.stranded.contains(service)
+                && self.ready_nodes(service).any(|home| self.is_up(home) && reaches(caller, home))
+        })
     }
 }

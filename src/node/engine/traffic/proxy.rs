@@ -387,7 +387,8 @@ impl Proxies {
             (self.keys, self.table) = (None, None);
             return;
         }
-        let table = Table { withdrawal: self.withdrawal(cluster), ..cluster.table_with_drains() };
+        let table = cluster.table_with_drains();
+        let table = Table { withdrawal: self.withdrawal(cluster, &table), ..table };
         if is_needed {
             self.wanted = Some(proxy_plan::sockets(&cluster.config, cluster.proxy_facts()));
             self.unneeded_at = None;
@@ -415,9 +416,9 @@ impl Proxies {
         }
     }
 
-    fn withdrawal(&mut self, cluster: &ClusterState) -> Option<Withdrawal> {
+    fn withdrawal(&mut self, cluster: &ClusterState, table: &Table) -> Option<Withdrawal> {
         let is_ingress = cluster.proxy_facts().is_ingress();
-        let is_cut_off = is_ingress && self.paths().is_some_and(|own| cluster.is_cut_off(&own));
+        let is_cut_off = is_ingress && self.paths().is_some_and(|own| cluster.is_cut_off(&own, table));
         if std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off {
             self.withdraws_at = is_cut_off.then(|| cluster.now.mono + CUT_OFF_AFTER);
         }
