@@ -1,6 +1,7 @@
 """One cluster under test: its parts, what the operator expects of it, and the current step."""
 
 import json
+import re
 import threading
 import time
 from collections import Counter
@@ -20,6 +21,8 @@ from .timeline import Timeline
 # The `--timeout` of commands that wait. During a fault, a command may be unable to finish.
 PATIENT_TIMEOUT = "150s"
 FAULT_TIMEOUT = "40s"
+# How narun names a part that a rollback leaves at an earlier revision than the others.
+STAYS_BEHIND = re.compile(r"`([\w-]+)` had not run revision")
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from ..app import APP, SLOT_SECONDS, Revision
 from ..clients import summarize
 from ..cluster import query
 from ..monitor import Problem, problems_in
-from ..world import World
+from ..world import STAYS_BEHIND, World
 
 # After a fault, an instance may wait for a minute before its next start.
 RECOVERY_SECONDS = 50
@@ -76,6 +76,9 @@ def check_version(world: World) -> None:
     expected = world.expected
 
     def symptom() -> str | None:
+        # A rollback may have followed after `narun up` had stopped waiting.
+        if expected.has_failed_deploy and (app := world.query("app", "info", APP)):
+            expected.behind.update(STAYS_BEHIND.findall(" ".join(app["revision"]["notes"])))
         differences = [(difference(world, candidate), candidate) for candidate in reversed(expected.candidates)]
         if matching := [candidate for found, candidate in differences if not found]:
             expected.candidates = matching[:1]

@@ -9,13 +9,11 @@ from pathlib import Path
 from ..app import APP, Revision
 from ..cluster import Result
 from ..system import wait_until
-from ..world import World
+from ..world import STAYS_BEHIND, World
 
 # How `narun up` states that it has replaced a secret that was set elsewhere, and that a build is out of date.
 REPLACED_SECRET = re.compile(r"(replac|overwr).*API_KEY|API_KEY.*(replac|overwr)")
 OUTDATED_BUILD = re.compile(r"(note|warning):.*build")
-# How it names a part that a rollback leaves at an earlier revision than the others.
-STAYS_BEHIND = re.compile(r"`([\w-]+)` had not run revision")
 # Some migrations take longer than a request waits for an instance.
 MIGRATION_SECONDS = (0, 0, 0, 12)
 
