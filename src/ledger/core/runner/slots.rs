@@ -11,7 +11,7 @@ use narun_spec::{CatchUp, Concurrency, CronPolicy, CronScope, CronSpec};
 
 use super::periods::Stretch;
 use super::under_way::UnderWay;
-use crate::leader::SESSION_TTL;
+use crate::leader::SINGLETON_TTL;
 use crate::question::RunRequest;
 use crate::run::{Gap, GapReason, Run, Trigger};
 use crate::time::Slot;
@@ -30,8 +30,8 @@ const SUSPENDED_EVERY: Duration = Duration::from_secs(600);
 const LATE_MIN: Duration = Duration::from_secs(2);
 
 /// How long a run on another node must stay open, with that node's session, before it counts as running: the time in
-/// which a session expires and a renewal shows that.
-const CONFIRMED_WITHIN: Duration = SESSION_TTL.saturating_add(Duration::from_secs(1));
+/// which the longest session expires and a renewal shows that.
+const CONFIRMED_WITHIN: Duration = SINGLETON_TTL.saturating_add(Duration::from_secs(1));
 
 /// The parts of a cron spec that its slots and runs depend on.
 #[derive(Clone, Debug)]

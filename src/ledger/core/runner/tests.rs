@@ -500,6 +500,21 @@ fn a_run_that_is_lost_with_its_host_is_reported_or_made_again_elsewhere() {
 }
 
 #[test]
+fn a_slot_is_not_skipped_for_a_run_that_ended_on_a_silent_holder_of_a_singleton() {
+    let mut world = World::new(1, 3, spec("*/10 * * * * *", CronPolicy::default()));
+    let wanted = Wanted { nodes: vec![world.nodes[0].key], ..Wanted::default() };
+    world.wants.leases.insert(LeaseKey::Singleton(ServiceName::new("db").unwrap()), wanted);
+    world.runs_for = 9_500;
+    world.run_for(Duration::from_secs(19));
+    assert_eq!((world.nodes[0].runner.singletons().len(), world.nodes[0].processes.len()), (1, 1));
+    world.nodes[0].away_until = u64::MAX;
+    world.run_for(Duration::from_secs(30));
+    world.check();
+    let next = Slot(BEGIN + 20);
+    assert!(world.granted.contains_key(&next), "{:?}", world.decided.get(&next));
+}
+
+#[test]
 fn a_run_that_was_asked_for_is_made_and_leaves_the_slots_alone() {
     let mut world = World::new(1, 2, spec("0 0 * * * *", CronPolicy::default()));
     world.run_for(Duration::from_secs(5));
