@@ -132,9 +132,13 @@ def remedy(world: World, problem: Problem) -> None:
     """Responds to the problems that last until the operator acts."""
     host = world.cluster.hosts[0]
     command = re.search(r"`narun (volume (delete|cancel) [^`]+)`", problem.hint)
+    lasting = {"volume-kept-aside", "volume-transfer-failed"}
+    if "restore" in world.step.operations and world.step.faults and world.settings.has_failover:
+        # A host that is cut off finishes its restore, while the others fail over.
+        lasting.add("volume-split")
     if problem.code == "cluster-backup-failed":
         world.narun("backup", "--target", world.buckets[0], on=host)
-    elif command and problem.code in ("volume-kept-aside", "volume-transfer-failed"):
+    elif command and problem.code in lasting:
         world.narun(*command[1].split(), *(["--yes"] if command[2] == "delete" else []), on=host)
 
 
