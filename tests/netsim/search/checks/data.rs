@@ -87,13 +87,14 @@ impl Data {
             let known_to = before.as_ref().filter(is_same).map(|store| store.known_to.clone()).unwrap_or_default();
             let unknown =
                 before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
+            let at_other_path = (is_new && before.is_none()).then(|| self.note_rival(&key, run, &given.id)).flatten();
             let split =
                 |other| Split { hosts: [other, run.host], counts: !is_of_image(&given.id.name), is_reported: false };
-            self.split.extend(unknown.map(|other| (given.id.clone(), split(other))));
+            self.split.extend(unknown.or(at_other_path).map(|other| (given.id.clone(), split(other))));
             let is_split = unknown.is_some() || before.as_ref().is_some_and(|store| store.rival == Some(run.host));
             let rival = match &before {
                 Some(store) if is_split => store.copies.last().map(|(host, _)| *host),
-                before => before.as_ref().and_then(|store| store.rival),
+                before => before.as_ref().map_or(at_other_path, |store| store.rival),
             };
             if let Some(store) = before.filter(|store| !store.rows.is_empty() && !is_split) {
                 if is_new {
@@ -110,6 +111,14 @@ impl Data {
             self.stores
                 .insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark: run.mark(), known_to });
         }
+    }
+
+    /// Records a new volume as the rival of an unknown copy that another revision mounts at another path. Returns the
+    /// host of that copy.
+    fn note_rival(&mut self, (role, index, _, host): &StoreKey, run: &Run, id: &VolumeId) -> Option<usize> {
+        let is_same = |other: &StoreKey| (&other.0, &other.1, &other.3) == (role, index, host);
+        let (_, store) = self.stores.iter_mut().find(|(other, store)| is_same(other) && store.volume == *id)?;
+        rival_of(run, store).inspect(|_| store.rival = Some(run.host))
     }
 
     fn judge_rows(&mut self, world: &World, history: &History, run: &Run, store: &Store, rows: &Rows) {
