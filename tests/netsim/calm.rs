@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::ServiceName;
+use narun_ledger::leader::SINGLETON_TTL;
 use narun_ledger::time::Slot;
 
 use crate::clock::EPOCH_MS;
@@ -145,9 +146,9 @@ impl Calm {
     }
 
     /// Whether the voters' calendar was ahead and reached the slot long before `due`. In that case the slot was decided
-    /// at the earlier time.
+    /// at the earlier time. A leader counts the clock of a voter that has stopped until that voter's session ends.
     fn was_due_before(&self, slot: Slot, due: Duration) -> bool {
-        let ends = self.calendars.iter().skip(1).map(|(since, _)| *since).chain([due]);
+        let ends = self.calendars.iter().skip(1).map(|(since, _)| *since + SINGLETON_TTL).chain([due]);
         self.calendars.iter().zip(ends).any(|((since, ahead_ms), end)| {
             let shown_ms = EPOCH_MS + end.min(due).as_millis() as i64 + ahead_ms;
             *since < due && *ahead_ms > APART_MAX_MS && shown_ms >= slot.0 as i64 * 1_000
