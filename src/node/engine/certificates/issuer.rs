@@ -132,6 +132,19 @@ impl CertificateTable {
         records.filter(|record| record.order.is_none()).filter_map(|record| Some((record, record.failure.as_ref()?)))
     }
 
+    /// How often in a row the CA was unavailable for the hosts without an order. They take turns, so the count of one
+    /// host grows more slowly the more hosts there are.
+    pub(super) fn outages(&self, is_counted: impl Fn(&Record) -> bool) -> u32 {
+        let counted = self.unplaced().filter(|(record, it)| is_counted(record) && it.settings == self.settings_id);
+        counted.fold(0, |sum, (_, failure)| sum.saturating_add(failure.outages))
+    }
+
+    /// The issuers that have failed to reach the CA in this round, according to the latest failure that names any.
+    pub(super) fn avoided(&self) -> &[NodeKey] {
+        let failures = self.ordered().filter_map(|host| self.records.get(host)?.failure.as_ref());
+        failures.filter(|it| !it.avoided.is_empty()).max_by_key(|it| it.at).map_or(&[], |it| &it.avoided)
+    }
+
     /// Until when no order is placed.
     fn paused_until(&self) -> Wall {
         let pauses = self.unplaced().map(|(record, it)| timing::pauses_others_until(it, self.retry_at(record)));
@@ -429,8 +442,10 @@ fn order_failed(cluster: &ClusterState, mut record: Record, error: TaskError, ou
     let mut failure = timing::failure(&record, error, cluster.now.wall, cluster.certificates.in_force());
     if is_unreachable {
         failure.message = format!("on `{}`: {}", cluster.config.name, failure.message);
+        failure.avoided = cluster.certificates.avoided().to_vec();
     }
-    if is_unreachable && failure.outages.is_multiple_of(UNREACHABLE_MAX) {
+    let outages = cluster.certificates.outages(|other| other.host != record.host).saturating_add(failure.outages);
+    if is_unreachable && outages.is_multiple_of(UNREACHABLE_MAX) {
         failure.avoided.retain(|node| *node != cluster.me && cluster.nodes.is_member(node));
         // Once all have failed, the next round begins.
         if cluster.possible_issuers().all(|it| it == cluster.me || failure.avoided.contains(&it) || !cluster.is_up(&it))

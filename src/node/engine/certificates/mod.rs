@@ -296,9 +296,7 @@ impl Certificates {
     /// The nodes that may be the issuer. Those that could not reach the CA are left out while another one is up.
     pub(crate) fn issuer_candidates(&self, cluster: &ClusterState) -> Vec<NodeKey> {
         let mut nodes: Vec<NodeKey> = cluster.possible_issuers().filter(|_| self.has_work).collect();
-        let records = cluster.certificates.ordered().filter_map(|host| cluster.certificates.records.get(host));
-        let failures = records.filter_map(|record| record.failure.as_ref()).filter(|it| !it.avoided.is_empty());
-        let avoided = failures.max_by_key(|failure| failure.at).map_or(&[][..], |failure| &failure.avoided);
+        let avoided = cluster.certificates.avoided();
         if nodes.iter().any(|node| !avoided.contains(node) && cluster.is_up(node)) {
             nodes.retain(|node| !avoided.contains(node));
         }

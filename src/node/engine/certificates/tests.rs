@@ -421,6 +421,23 @@ fn the_role_moves_on_from_each_issuer_that_cannot_reach_the_ca() {
 }
 
 #[test]
+fn many_hosts_delay_neither_the_next_issuer_nor_the_problem() {
+    let mut world = World::serving(&[true; 3]);
+    world.wait(SECOND);
+    world.ca.error = Some(TaskError { is_unreachable: true, ..error(Cause::Unavailable, "timed out") });
+    let before = world.ca.requests;
+    world.deploy(&(0..12).map(|n| format!("{{host: h{n}.example.com}}")).collect::<Vec<_>>().join(", ")).unwrap();
+    let mut issuers = std::collections::BTreeSet::new();
+    for _ in 0..60 {
+        if world.ca.requests - before < 8 {
+            world.wait(SECOND);
+            issuers.extend(world.issuer());
+        }
+    }
+    assert_eq!((issuers.len(), world.problems().len()), (3, 12), "{:?}", world.problems());
+}
+
+#[test]
 fn an_error_of_the_ca_for_one_host_delays_no_other() {
     for retry_after in [None, Some(60 * SECOND)] {
         let mut world = World::new(0, &[true]);

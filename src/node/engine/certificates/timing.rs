@@ -26,6 +26,9 @@ const REJECTION_MINUTES: [u32; 8] = [1, 2, 15, 45, 60, 120, 240, 360];
 /// The longest delay while the CA is unavailable. Such attempts count towards no limit.
 const OUTAGE_DELAY_MAX: Duration = MINUTE.saturating_mul(10);
 
+/// How often in a row the CA may be unavailable before that is a problem.
+pub(super) const OUTAGES_UNREPORTED: u32 = 2;
+
 /// How long one host's failure delays the others, if it may concern that host alone.
 const OTHERS_PAUSE_MAX: Duration = SECOND.saturating_mul(10);
 
@@ -139,7 +142,9 @@ pub(super) fn failure(record: &Record, error: TaskError, now: Wall, (settings, r
 /// Whether users should hear of a failure. The first retries follow within seconds, and usually succeed.
 pub(super) fn is_lasting(failure: &Failure) -> bool {
     match failure.cause {
-        Cause::Unavailable => failure.outages > 2 || failure.rejections > 1 || failure.retry_after.is_some(),
+        Cause::Unavailable => {
+            failure.outages > OUTAGES_UNREPORTED || failure.rejections > 1 || failure.retry_after.is_some()
+        }
         Cause::Validation | Cause::UnknownAccount => failure.rejections > 1,
         Cause::Registration | Cause::RateLimited | Cause::Rejected => true,
     }

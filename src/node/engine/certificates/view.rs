@@ -108,8 +108,11 @@ impl Certificates {
     pub(super) fn update_view(&mut self, cluster: &ClusterState, out: &mut Out) {
         let now = cluster.now.wall;
         let (mut hosts, mut failing, mut expiring, mut changes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let is_general =
-            |it: &&Failure| matches!(it.cause, Cause::Unavailable | Cause::Registration) && timing::is_lasting(it);
+        let is_down = cluster.certificates.outages(|_| true) > timing::OUTAGES_UNREPORTED;
+        let is_general = |it: &&Failure| match it.cause {
+            Cause::Unavailable => is_down || timing::is_lasting(it),
+            cause => cause == Cause::Registration,
+        };
         let outage = cluster.certificates.unplaced().map(|(_, failure)| failure).find(is_general);
         for (name, host) in &cluster.certificates.hosts {
             let mut row = cluster.certificate_row(name, host);
