@@ -85,8 +85,9 @@ impl Data {
             let is_new = rows.is_empty() && installation == 0;
             let is_same = |store: &&Store| store.copies.last() == Some(&copy) && (store.volume == given.id || !is_new);
             let known_to = before.as_ref().filter(is_same).map(|store| store.known_to.clone()).unwrap_or_default();
-            let unknown =
-                before.as_ref().filter(|store| is_new && store.volume == given.id).and_then(|it| rival_of(run, it));
+            // A second volume of the same name is empty, or has the rows of a part that was renamed on this host.
+            let is_second = |it: &&Store| it.volume == given.id && installation == 0 && it.rows.is_disjoint(&rows);
+            let unknown = before.as_ref().filter(is_second).and_then(|it| rival_of(run, it));
             let at_other_path = (is_new && before.is_none()).then(|| self.note_rival(&key, run, &given.id)).flatten();
             let split =
                 |other| Split { hosts: [other, run.host], counts: !is_of_image(&given.id.name), is_reported: false };
