@@ -40,6 +40,7 @@ pub use crate::past::Outlived;
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 
+use crate::chunks::has_bundle;
 use crate::past::Past;
 use crate::tree::Version;
 
@@ -203,6 +204,9 @@ pub enum DocumentError {
     /// Automerge could not decode the bytes.
     #[error("corrupt document: {0}")]
     Damaged(#[from] automerge::AutomergeError),
+    /// The bytes have a kind of chunk that Automerge cannot decode safely.
+    #[error("corrupt document: unexpected bundle chunk")]
+    Bundle,
 }
 
 impl Default for Document {
@@ -225,6 +229,9 @@ impl Document {
 
     /// Loads the output of [`Document::save`], with no size limit.
     pub fn load(epoch: Epoch, bytes: &[u8]) -> Result<Self, DocumentError> {
+        if has_bundle(bytes) {
+            return Err(DocumentError::Bundle);
+        }
         let doc = Automerge::load_with_options(bytes, LoadOptions::new())?;
         Ok(Self { epoch, doc })
     }
@@ -393,6 +400,9 @@ impl Document {
     /// Applies changes or a whole document of the same epoch. Changes with missing dependencies are queued. Returns
     /// true if anything was new.
     pub fn apply(&mut self, bytes: &[u8]) -> Result<bool, DocumentError> {
+        if has_bundle(bytes) {
+            return Err(DocumentError::Bundle);
+        }
         let before = self.doc.get_heads();
         self.doc.load_incremental(bytes)?;
         Ok(self.doc.get_heads() != before)

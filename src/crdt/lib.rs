@@ -13,6 +13,7 @@ pub mod access;
 pub mod app;
 pub mod catalog;
 pub mod certificate;
+mod chunks;
 pub mod configuration;
 pub mod doc_kind;
 pub mod document;
