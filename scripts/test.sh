@@ -67,7 +67,6 @@ long() {
     tests/chaos/run --minutes 30 --require-coverage
     # The cluster of this seed starts on 0.13.0, and its first step is `narun upgrade`.
     tests/chaos/run --seed 700004 --steps 1 --rate 40
-    scripts/client-tests.sh
     for profile in release dist; do
         cargo build --locked --profile "$profile"
         scripts/check-binary-size.sh "$profile" "${CARGO_TARGET_DIR:-target}/$profile/narun"
@@ -80,6 +79,8 @@ long() {
     NARUN_BIN=${CARGO_TARGET_DIR:-target}/debug/narun DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/package.sh
     scripts/package-tests.sh
     scripts/vm-tests.sh
+    # Last, because it replaces debug/narun with the unoptimized build.
+    scripts/client-tests.sh
 }
 
 case ${1-} in
