@@ -65,13 +65,7 @@ impl World {
             host,
             node,
             keeper,
-            // In its own process group, which the cases also signal.
-            victim: Command::new("sleep")
-                .arg("3600")
-                .stdin(Stdio::null())
-                .process_group(0)
-                .spawn()
-                .expect("sleep starts"),
+            victim: start_victim(),
             port: TcpListener::bind("127.0.0.1:0").expect("a free port"),
             _abstract: UnixListener::bind_addr(&address).expect("an abstract socket"),
             abstract_name,
@@ -193,6 +187,22 @@ impl Drop for World {
             let _ = child.wait();
         }
     }
+}
+
+/// Starts the process that the cases signal and trace. It has its own process group, which they also signal.
+fn start_victim() -> Child {
+    let mut command = Command::new("sleep");
+    command.arg("3600").stdin(Stdio::null()).process_group(0);
+    // With `kernel.yama.ptrace_scope=1`, the host would refuse the cases itself, because none is an ancestor of this
+    // process. The permission survives the exec. The call fails on a kernel without Yama, which needs no permission.
+    // SAFETY: the closure makes one system call and does not allocate.
+    unsafe {
+        command.pre_exec(|| {
+            libc::prctl(libc::PR_SET_PTRACER, libc::PR_SET_PTRACER_ANY, 0, 0, 0);
+            Ok(())
+        });
+    }
+    command.spawn().expect("sleep starts")
 }
 
 /// The directory outside the sandbox. Each run gets a new one, because control runs modify it.
