@@ -3,7 +3,7 @@
 //! Each fake cron program records its environment here, as a real program might write to a file. Every new stamp is
 //! checked for a slot with two runs, a repeated attempt, and overlapping attempts of one run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -50,13 +50,15 @@ pub(crate) struct Stamp {
 #[derive(Clone)]
 pub(crate) struct Stamps {
     stamps: Arc<Mutex<Vec<Stamp>>>,
+    /// The slots at which a schedule had the scope `node` on some host.
+    per_node: Arc<Mutex<BTreeSet<(ServiceName, Slot)>>>,
     start: Instant,
     trace: Trace,
 }
 
 impl Stamps {
     pub(crate) fn new(trace: Trace) -> Self {
-        Self { stamps: Arc::default(), start: Instant::now(), trace }
+        Self { stamps: Arc::default(), per_node: Arc::default(), start: Instant::now(), trace }
     }
 
     /// The time since the start of the world.
@@ -72,13 +74,24 @@ impl Stamps {
         };
         let mut stamps = self.lock();
         let mut of_spec = stamps.iter().rev().filter(|earlier| earlier.service == stamp.service);
-        let is_left_over = is_left_from_each_node(stamp.slot, of_spec.clone());
+        let is_left_over = is_left_from_each_node(stamp.slot, of_spec.clone())
+            || self.per_node().contains(&(stamp.service.clone(), stamp.slot));
         let verdict = of_spec.try_for_each(|earlier| {
             may_follow(earlier, &stamp, is_left_over).map_err(|text| format!("{text}: {stamp:?} after {earlier:?}"))
         });
         self.trace.verdict(Check::OneRunPerSlot, verdict);
         stamps.push(stamp);
         stamps.len() - 1
+    }
+
+    /// Records that a schedule has the scope `node` for a slot that is due `within` this time of now. No stamp shows
+    /// the scope if none of its programs starts.
+    pub(crate) fn note_per_node(&self, service: &ServiceName, within: Duration) {
+        let now = self.now() + Duration::from_millis(EPOCH_MS.unsigned_abs());
+        let second = (now + within).as_secs();
+        if Duration::from_secs(second) + within >= now {
+            self.per_node().insert((service.clone(), Slot(second)));
+        }
     }
 
     /// Records the end of an attempt.
@@ -95,6 +108,10 @@ impl Stamps {
     /// The stamps of one spec, oldest first.
     pub(crate) fn of(&self, service: &ServiceName) -> Vec<Stamp> {
         self.lock().iter().filter(|stamp| stamp.service == *service).cloned().collect()
+    }
+
+    fn per_node(&self) -> MutexGuard<'_, BTreeSet<(ServiceName, Slot)>> {
+        self.per_node.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Stamp>> {

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::checks::data::Data;
 use super::checks::rollouts::Rollouts;
 use super::checks::traffic::Certificates;
-use super::checks::{access, work};
+use super::checks::{access, schedules, work};
 use super::faults::{Fault, FaultKind, strike};
 use super::files::Template;
 use super::history::{Chore, Shared};
@@ -268,6 +268,9 @@ impl Story {
             if run.is_instance() && !self.is_repaired {
                 self.data.started(world, &history, run, release);
             }
+        }
+        if self.setup.has(Area::Schedules) {
+            schedules::note_scopes(world, TICK);
         }
         if self.setup.has(Area::Volumes) {
             self.snapshots.check(world);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use narun_engine::view::ServiceView;
-use narun_spec::RunMode;
+use narun_spec::{CronScope, RunMode};
 
 use super::{Scene, Verdicts, verdict};
 use crate::invariants::Check;
@@ -12,9 +12,21 @@ use crate::operations::{Deployment, anywhere};
 use crate::program::{Program, mark_in};
 use crate::search::operations::Kind;
 use crate::search::runs::Run;
+use crate::world::World;
 
 /// How long a schedule may be without a start: its longest interval and run, with a margin for retries.
 const SILENT_MAX: Duration = Duration::from_secs(25);
+
+/// Notes the schedules whose present slots every node runs separately. Called once in each `tick`.
+pub(in crate::search) fn note_scopes(world: &World, tick: Duration) {
+    for view in world.up().into_iter().map(|host| world.view(host)) {
+        for service in view.services.iter() {
+            if matches!(&service.current.spec.mode, RunMode::Cron(cron) if cron.scope == CronScope::Node) {
+                world.stamps.note_per_node(&service.name, tick);
+            }
+        }
+    }
+}
 
 pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdicts) {
     let (name, release) = (&service.name, scene.release(service));
