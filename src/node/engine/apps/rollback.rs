@@ -207,7 +207,7 @@ impl ClusterState {
         let secrets = self.pins_after(&earlier, how, restored);
         let content = Revision { secrets: secrets.clone(), ..earlier.revision.clone() }
             .content_hash(&earlier.spec, &earlier.files);
-        let draft = Draft { like: Some(earlier.id.number), secrets, ..Draft::of_revision(&earlier, ROLLBACK) };
+        let draft = Draft { like: Some(earlier.id), secrets, ..Draft::of_revision(&earlier, ROLLBACK) };
         let mut volumes = keys(&earlier.spec, earlier.revision.origin);
         let renamed = volumes.find_map(|(key, _)| self.renames.successor(&self.services, &key.at(0)));
         let Some(service) = self.services.get(name) else {

@@ -37,8 +37,8 @@ pub(crate) struct Draft {
     pub(crate) origin: Option<u32>,
     /// Why narun created the revision, if no user did.
     pub(crate) reason: Option<String>,
-    /// The number of the revision that this one rolls back to.
-    pub(crate) like: Option<u32>,
+    /// The revision that this one rolls back to. Its number alone would also match a concurrent revision.
+    pub(crate) like: Option<RevisionId>,
 }
 
 impl Draft {
@@ -118,7 +118,7 @@ impl ClusterState {
             keep_data: draft.keep_data,
             files: draft.files,
             reason: draft.reason,
-            like: draft.like,
+            like: draft.like.map(|id| id.number),
             reloads: draft.reloads,
             origin: draft.origin.unwrap_or_else(|| self.origin_of(&spec.name)),
             observed: None,

@@ -322,7 +322,7 @@ impl ClusterState {
     /// either.
     pub(crate) fn newly_pre_deployed(&self, service: &Service, spec: &ServiceSpec, draft: &Draft) -> Vec<BlobHash> {
         let is_target = |rev: &&Rev| {
-            Some(rev.id.number) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
+            Some(rev.id) == draft.like && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
         };
         let current = Some(&service.current).filter(|_| draft.cause == REBUILD || self.is_pre_deployed(service));
         let target = service.history.iter().find(is_target).filter(|rev| !rev.spec.pre_deploy.is_empty());

@@ -81,7 +81,7 @@ impl Editor<'_> {
             secrets: revision.secrets.clone(),
             origin: None,
             reason,
-            like: Some(revision.number),
+            like: Some(earlier.id),
         };
         let response = self.revise(&spec, draft, out);
         self.put_files_back(&earlier.spec.name, &revision.files, out);

@@ -5,6 +5,7 @@ use narun_core::plan::ProcessEvent;
 use super::*;
 use crate::input::{Input, Request as UserRequest};
 use crate::solo_cluster::{SoloCluster, name};
+use crate::tests::{exchange, two_nodes};
 
 const WEB: &str = "{name: web, tag: v1, args: [a], preDeploy: [./app, migrate]}";
 
@@ -182,6 +183,21 @@ fn restarts_and_rollbacks_need_no_ledger() {
         let next = settled(&mut cluster);
         assert!(matches!(&next[..], [(command, _)] if command.is_empty()), "{next:?}");
     }
+}
+
+#[test]
+fn a_rollback_runs_the_command_of_a_revision_that_only_shares_its_number_with_a_healthy_one() {
+    let version = |tag: &str| format!("{{name: web, tag: {tag}, nodes: [{{name: n1}}], preDeploy: [migrate, {tag}]}}");
+    let (here, mut cut_off) = two_nodes();
+    cut_off.deploy(&version("unmigrated")).unwrap();
+    cut_off.deploy(&version("latest")).unwrap();
+    let mut cluster = SoloCluster::new(here);
+    cluster.node.deploy(&version("healthy")).unwrap();
+    assert_eq!(commands(&mut cluster), ["healthy"]);
+
+    exchange(&mut cluster.node, &mut cut_off);
+    cluster.node.request(UserRequest::RollBack { service: name("web"), revision: Some(1) }).unwrap();
+    assert_eq!(commands(&mut cluster), ["unmigrated"]);
 }
 
 #[test]
