@@ -10,7 +10,7 @@ use narun_core::traffic::{Action, Backend};
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::certificates::ForProxy;
 use narun_engine::traffic::view::RouteState;
-use narun_engine::view::ServiceView;
+use narun_engine::view::{ProblemCode, ServiceView};
 use narun_spec::traffic::{Route, Target, Tls};
 
 use super::services::{can_run, works};
@@ -49,9 +49,16 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         if can_run(scene, service) && is_open && has_certificate && !scene.view.services.iter().any(|it| is_other(it)) {
             verdicts.push(verdict(Check::RoutesServe, failure.is_ok(), what));
         } else if failure.is_err() {
-            // A rollout that waits for a node leaves the route with the part that it removes.
+            // A rollout that waits for a lost or drained node leaves the route with the part that it removes.
             let app = scene.view.apps.owners.get(name).and_then(|of| scene.view.apps.all.get(&of.app));
-            let retiring = app.filter(|it| it.current.outcome == AppOutcome::RollingOut && !scene.is_whole);
+            let is_drained = |service: &ServiceName| {
+                let is_about = |subject: &str| subject.starts_with(service.as_str());
+                scene.problems.iter().any(|it| it.code == ProblemCode::Stopped && is_about(&it.subject))
+            };
+            let retiring = app.filter(|it| {
+                let waits = !scene.is_whole || it.current.revision.parts.iter().any(|part| is_drained(&part.service));
+                it.current.outcome == AppOutcome::RollingOut && waits
+            });
             let mut retiring = retiring.into_iter().flat_map(|app| &app.current.revision.retiring);
             let is_explained = scene.is_reported(name)
                 || retiring.any(|part| scene.view.service(part.as_str()).is_some_and(is_other))
