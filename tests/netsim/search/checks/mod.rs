@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
-use narun_engine::view::{Problem, ServiceView, View};
+use narun_engine::view::{Problem, ProblemCode, ServiceView, View};
 use narun_spec::Source;
 
 use super::faults::Fault;
@@ -99,6 +99,11 @@ impl Scene<'_> {
             owner.iter().map(String::as_str).chain([service.as_str()]).any(|it| subject.starts_with(it))
         };
         self.problems.iter().any(|it| is_about(&it.subject) || Some(it.subject.as_str()) == app)
+    }
+
+    /// Whether `status` reports that an instance of a service is stopped because its node does not take it.
+    fn is_drained(&self, service: &ServiceName) -> bool {
+        self.problems.iter().any(|it| it.code == ProblemCode::Stopped && it.subject.starts_with(service.as_str()))
     }
 
     /// The problems, for a message.

@@ -161,19 +161,26 @@ fn parts_match(scene: &Scene) -> Result<(), String> {
             let listed: BTreeSet<_> = listed.filter(|(service, _)| is_kept(service)).collect();
             let owned =
                 view.apps.owners.iter().filter(|(it, of)| of.app == *name && view.service(it.as_str()).is_some());
-            // A removed part stays until the revision is healthy, which takes a ready instance of each part.
+            // A removed part stays until the revision is healthy, which takes a ready instance of each part,
+            // and none that has its data on a drained node.
             let is_ready = |name: &ServiceName| {
                 view.service(name.as_str()).is_some_and(|it| it.current.owns_shared_volumes())
                     || view.instances_of(name).iter().any(|one| one.ready && one.current)
             };
             let is_stuck = matches!(current.outcome, AppOutcome::Failed(_))
-                || !current.revision.parts.iter().all(|part| is_ready(&part.service));
+                || current
+                    .revision
+                    .parts
+                    .iter()
+                    .any(|part| !is_ready(&part.service) || scene.is_drained(&part.service));
             let owned = owned.filter(|(it, _)| !(is_stuck && current.revision.retiring.contains(it)));
             let found: BTreeSet<_> = owned.map(|(it, of)| (it, of.stamp.0)).filter(|(it, _)| is_kept(it)).collect();
             if found != listed {
                 return Err(format!(
-                    "n{host} has {found:?}, but revision {} ({:?}) lists {listed:?}",
-                    current.id, current.outcome
+                    "n{host} has {found:?}, but revision {} ({:?}) lists {listed:?}; {}",
+                    current.id,
+                    current.outcome,
+                    scene.status()
                 ));
             }
         }

@@ -10,7 +10,7 @@ use narun_core::traffic::{Action, Backend};
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::certificates::ForProxy;
 use narun_engine::traffic::view::RouteState;
-use narun_engine::view::{ProblemCode, ServiceView};
+use narun_engine::view::ServiceView;
 use narun_spec::traffic::{Route, Target, Tls};
 
 use super::services::{can_run, works};
@@ -51,12 +51,9 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         } else if failure.is_err() {
             // A rollout that waits for a lost or drained node leaves the route with the part that it removes.
             let app = scene.view.apps.owners.get(name).and_then(|of| scene.view.apps.all.get(&of.app));
-            let is_drained = |service: &ServiceName| {
-                let is_about = |subject: &str| subject.starts_with(service.as_str());
-                scene.problems.iter().any(|it| it.code == ProblemCode::Stopped && is_about(&it.subject))
-            };
             let retiring = app.filter(|it| {
-                let waits = !scene.is_whole || it.current.revision.parts.iter().any(|part| is_drained(&part.service));
+                let waits =
+                    !scene.is_whole || it.current.revision.parts.iter().any(|part| scene.is_drained(&part.service));
                 it.current.outcome == AppOutcome::RollingOut && waits
             });
             let mut retiring = retiring.into_iter().flat_map(|app| &app.current.revision.retiring);
