@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
-use narun_engine::view::{Problem, ProblemCode, ServiceView, View};
+use narun_engine::services::placement::Withheld;
+use narun_engine::view::{Problem, ServiceView, View};
 use narun_spec::Source;
 
 use super::faults::Fault;
@@ -101,9 +102,10 @@ impl Scene<'_> {
         self.problems.iter().any(|it| is_about(&it.subject) || Some(it.subject.as_str()) == app)
     }
 
-    /// Whether `status` reports that an instance of a service is stopped because its node does not take it.
+    /// Whether an instance of a service is stopped because its node is drained, and `status` reports the service.
     fn is_drained(&self, service: &ServiceName) -> bool {
-        self.problems.iter().any(|it| it.code == ProblemCode::Stopped && it.subject.starts_with(service.as_str()))
+        let drained = Some(Withheld::Drained.to_string());
+        self.view.instances_of(service).iter().any(|one| one.error == drained) && self.is_reported(service)
     }
 
     /// The problems, for a message.
