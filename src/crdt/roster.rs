@@ -527,6 +527,16 @@ pub struct PendingRevision {
     #[n(3)]
     #[cbor(default)]
     pub is_starting: bool,
+    /// The revision's launch hash. `None` from older versions.
+    #[n(4)]
+    pub launch_hash: Option<BlobHash>,
+}
+
+impl PendingRevision {
+    /// Whether this is the revision with this number and launch hash. A concurrent revision can have the same number.
+    pub fn is(&self, number: u32, launch_hash: BlobHash) -> bool {
+        self.revision == number && self.launch_hash.is_none_or(|hash| hash == launch_hash)
+    }
 }
 
 impl InstanceReport {

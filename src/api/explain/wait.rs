@@ -128,7 +128,7 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>
             reasons.push(format!("instance {} is {}", place(instance), instance.state.word()));
         } else if is_ready(instance) {
             *ready.entry(&instance.node).or_default() += 1;
-        } else if has_failed(instance, current.number) && !is_undone_soon(service, instance) {
+        } else if has_failed(instance, current) && !is_undone_soon(service, instance) {
             failed.push(describe(instance));
         } else {
             reasons.push(describe(instance));
@@ -195,9 +195,9 @@ fn is_undone_soon(service: &ServiceView, instance: &InstanceView) -> bool {
 }
 
 /// Whether an instance has failed at this revision, so that waiting longer is pointless.
-fn has_failed(instance: &InstanceView, revision: u32) -> bool {
+fn has_failed(instance: &InstanceView, revision: &RevisionView) -> bool {
     if let Some(pending) = &instance.pending {
-        return pending.cannot_start && pending.revision == revision;
+        return pending.cannot_start && pending.is(revision.number, revision.launch_hash);
     }
     match instance.state {
         _ if !instance.current => false,

@@ -329,7 +329,8 @@ impl Engine {
             let instance = format!("{}-{}", one.service, one.index);
             let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
             // Waiting for `preDeploy`, or for a new instance that still has time, is not a problem.
-            if let Some(PendingRevision { revision, reason: Some(reason), cannot_start, is_starting }) = &one.pending
+            if let Some(PendingRevision { revision, reason: Some(reason), cannot_start, is_starting, .. }) =
+                &one.pending
                 && (*cannot_start || !(*is_starting || Reason::parse(reason).is_routine_wait()))
             {
                 let text = format!("revision {revision} cannot replace revision {}: {reason}", one.revision);

@@ -452,16 +452,21 @@ fn a_restarted_node_finds_its_instances_again() {
 pub(crate) fn exchange(a: &mut Node, b: &mut Node) {
     let mut quiet = 0;
     while quiet < 2 {
-        let from_a = take_messages(a, b.engine.cluster.me);
-        quiet = if from_a.is_empty() { quiet + 1 } else { 0 };
-        let from = a.engine.cluster.me;
-        from_a.into_iter().for_each(|bytes| b.input(Input::Network(NetworkEvent::Message { from, bytes })));
+        quiet = if deliver(a, b) == 0 { quiet + 1 } else { 0 };
         std::mem::swap(&mut *a, &mut *b);
     }
     // The number of swaps may be odd, so restore the order by key.
     if a.engine.cluster.me > b.engine.cluster.me {
         std::mem::swap(a, b);
     }
+}
+
+/// Delivers the queued messages in one direction only. Returns their number.
+pub(crate) fn deliver(sender: &mut Node, receiver: &mut Node) -> usize {
+    let (from, messages) = (sender.engine.cluster.me, take_messages(sender, receiver.engine.cluster.me));
+    let count = messages.len();
+    messages.into_iter().for_each(|bytes| receiver.input(Input::Network(NetworkEvent::Message { from, bytes })));
+    count
 }
 
 fn take_messages(node: &mut Node, to: NodeKey) -> Vec<Vec<u8>> {

@@ -217,7 +217,8 @@ fn stage(service: &ServiceView, instances: &[InstanceView]) -> Stage {
     let current = || instances.iter().filter(|one| one.wanted && one.current);
     // Under `start-first`, a node reports the old instance until the new one is ready.
     let is_starting = |one: &InstanceView| {
-        let pending = one.pending.as_ref().filter(|pending| pending.revision == service.current.number);
+        let pending =
+            one.pending.as_ref().filter(|pending| pending.is(service.current.number, service.current.launch_hash));
         service.current.spec.updates.order != Some(narun_spec::Order::StopFirst)
             && (service.current.spec.updates.starts_first() || service.current.spec.forwards_requests())
             && pending.is_some_and(|it| !it.cannot_start && it.reason.is_none())

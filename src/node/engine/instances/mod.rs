@@ -791,8 +791,8 @@ impl Instances {
             None => Choice { version: current.clone(), desired: as_it_is(one) },
         };
         let hold = |successors: &mut Successors, cannot_start, reason| {
-            let pending =
-                PendingRevision { revision: current.rev.revision.number, cannot_start, reason, is_starting: false };
+            let (revision, launch_hash) = (current.rev.revision.number, Some(hash));
+            let pending = PendingRevision { revision, cannot_start, reason, is_starting: false, launch_hash };
             successors.hold(service, index, hash, Some(pending));
         };
         if !current.executable {
@@ -867,10 +867,11 @@ impl Instances {
         let outgoing = |index: &u32| self.outgoing.get(name)?.get(index);
         let report = |(index, one): (&u32, &Supervisor)| {
             if let Some(outgoing) = outgoing(index).filter(|outgoing| outgoing.is_ready() && !one.is_ready()) {
-                let revision = one.target().revision;
+                let (revision, launch_hash) = (one.target().revision, Some(one.target().launch_hash));
                 let reason = one.wrong().map(str::to_owned);
                 let cannot_start = one.is_given_up() || (!is_undone && one.is_late().is_some());
-                let pending = Some(PendingRevision { revision, cannot_start, reason, is_starting: !one.has_error() });
+                let is_starting = !one.has_error();
+                let pending = Some(PendingRevision { revision, cannot_start, reason, is_starting, launch_hash });
                 return InstanceReport {
                     pending,
                     retiring: one.stopping(),

@@ -208,7 +208,7 @@ impl Rev {
 
 /// Whether an instance's report shows that a revision cannot start or keeps failing.
 pub(crate) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
-    let cannot_start = one.pending.as_ref().is_some_and(|it| it.cannot_start && it.revision == rev.id.number);
+    let cannot_start = one.pending.as_ref().is_some_and(|it| it.cannot_start && it.is(rev.id.number, rev.launch_hash));
     let keeps_failing = one.launch_hash == rev.launch_hash && (one.is_unstable || is_given_up(one));
     cannot_start || keeps_failing || pre_deploy::shows_failure(one, rev)
 }
@@ -223,8 +223,9 @@ mod tests {
 
     use super::RevisionHealth::{Failed, Healthy, NeverHealthy, Pending};
     use super::*;
+    use crate::effect::Effect;
     use crate::input::{Input, Request};
-    use crate::tests::{Node, exchange, two_nodes};
+    use crate::tests::{Node, deliver, exchange, two_nodes};
 
     const READY: Duration = Duration::from_secs(2);
 
@@ -349,5 +350,24 @@ mod tests {
         assert_eq!(tag(&a), "bad2");
         fails(&mut a);
         assert_eq!(tag(&a), "lost");
+    }
+
+    #[test]
+    fn a_revision_does_not_fail_with_a_concurrent_one_of_the_same_number() {
+        let (mut a, mut b) = two_nodes();
+        good(&mut a, "first");
+        exchange(&mut a, &mut b);
+        b.deploy("{name: web, tag: won, nodes: [{name: n1}]}").unwrap();
+        // `a` keeps its instance because its own revision 2 cannot start, and never hears of the other one.
+        a.deploy("{name: web, tag: lost, nodes: [{name: n1}]}").unwrap();
+        let run = a.take(|effect| if let Effect::Check(plan) = effect { Some(plan.run) } else { None })[0];
+        a.input(Input::Process(ProcessEvent::Checked { run, error: Some("no such user".into()) }));
+        a.wait(READY);
+        assert_eq!(health(&a), [Healthy, Failed].map(Some));
+
+        deliver(&mut a, &mut b);
+        let view = b.engine.view();
+        assert!(view.instances[0].pending.as_ref().is_some_and(|pending| pending.cannot_start));
+        assert_eq!((tag(&b).as_str(), view.services[0].current.health), ("won", Some(Pending)));
     }
 }

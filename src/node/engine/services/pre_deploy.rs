@@ -225,7 +225,7 @@ fn request(rev: &Rev) -> Request {
 /// Whether an instance's report shows that `preDeploy` of a revision has failed.
 pub(crate) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
     let reason = match &one.pending {
-        Some(pending) => pending.reason.as_deref().filter(|_| pending.revision == rev.id.number),
+        Some(pending) => pending.reason.as_deref().filter(|_| pending.is(rev.id.number, rev.launch_hash)),
         None => one.error.as_deref().filter(|_| one.launch_hash == rev.launch_hash),
     };
     reason.is_some_and(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
