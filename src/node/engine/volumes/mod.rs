@@ -12,6 +12,7 @@ pub(crate) mod comparison;
 pub(crate) mod deletion;
 mod elsewhere;
 mod missing;
+mod named_nodes;
 pub(crate) mod of_images;
 pub(crate) mod renames;
 pub(crate) mod shared;
@@ -19,15 +20,13 @@ pub(crate) mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName, VolumeId};
 use narun_core::image::Image;
-use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::{HeldVolume, InstanceReport, Volumes as Report};
 use narun_spec::image_volumes::is_of_image;
-use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
+use narun_spec::{CronScope, Placement, RunMode, ServiceSpec};
 
 use crate::ClusterState;
 use crate::catalog::unsynced::Unsynced;
@@ -280,6 +279,12 @@ impl ClusterState {
         homes.into_iter().map(|(index, (_, node))| (index, node)).chain(self.transferred(service)).collect()
     }
 
+    /// [`Self::homes`], with the instances that the nodes report now.
+    fn reported_homes(&self, service: &Service) -> BTreeMap<u32, NodeKey> {
+        let claims = self.reports.incumbents(&service.name, service.current.launch_hash, |it| self.nodes.boot(it));
+        self.homes(service, &claims)
+    }
+
     /// For a sharer, a singleton or a cluster-wide cron spec, the obstacle for a node if the volumes are elsewhere.
     pub(crate) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
         if let Some(home) = self.shared_home(service) {
@@ -293,41 +298,6 @@ impl ClusterState {
         holders.extend(self.presumed_holder(service));
         let name = self.name_of(holders.first()?).cloned()?;
         (!holders.contains(node)).then_some(Obstacle::Volumes(name))
-    }
-
-    /// Rejects a deploy that would silently leave data behind.
-    pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        if spec.has_volumes() {
-            self.all_know("volumes", Feature::Volumes)?;
-        }
-        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
-            return Ok(());
-        };
-        let named = |places: &[NamedPlace]| -> BTreeSet<NodeKey> {
-            let members = places.iter().filter_map(|place| match &place.node {
-                Place::Node(name) => self.nodes.by_name(name),
-                Place::Local => None,
-            });
-            members.map(|member| member.key).collect()
-        };
-        let holders: BTreeSet<NodeKey> = self.volumes_of(service).map(|(node, _)| *node).collect();
-        // Nodes that earlier revisions named may still have volumes, unused since then.
-        let used = match &service.current.spec.placement {
-            Placement::Named(places) => &holders & &named(places),
-            _ => holders.clone(),
-        };
-        let wanted = named(places);
-        let left = (&used - &wanted).pop_first();
-        let new = (&wanted - &used).pop_first().filter(|_| spec.has_volumes());
-        let (Some(left), Some(new)) = (left, new) else { return Ok(()) };
-        let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
-        let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
-        let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
-        Err(Refusal::conflict(text).hint(format!(
-            "name `{left}` in `nodes` to leave them there; `narun volume move {name}-0 --from {left} --node {to}` \
-             moves them; \
-             `narun volume delete {name} --node {left}` deletes them"
-        )))
     }
 
     pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
@@ -657,6 +627,14 @@ mod tests {
         };
         a.deploy(&on(&format!("{first}, {second}"))).unwrap();
         assert_eq!(settle(&mut a, &mut b), [1, 1]);
+        a.deploy(DB).unwrap();
+        settle(&mut a, &mut b);
+        let is_on_first = a.engine.view().instances.iter().any(|one| one.wanted && one.node.as_str() == "n1");
+        let unused = if is_on_first { second } else { first };
+        assert_eq!(a.deploy(&on(unused)).unwrap_err().code, RefusalCode::Conflict);
+
+        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+        settle(&mut a, &mut b);
         a.deploy(&on(second)).unwrap();
         settle(&mut a, &mut b);
         let refusal = a.deploy(&on(first)).unwrap_err();
@@ -665,6 +643,27 @@ mod tests {
             "{refusal:?}"
         );
         a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+    }
+
+    #[test]
+    fn naming_nodes_parts_no_replica_from_its_data() {
+        let (mut a, mut b) = two_nodes();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
+        exchange(&mut a, &mut b);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        assert_eq!([obey(&mut a, &mut BTreeSet::new()), obey(&mut b, &mut BTreeSet::new())], [1, 1]);
+        exchange(&mut a, &mut b);
+        let view = a.engine.view();
+        let [first, second] = [0, 1].map(|index| &view.instances[index].node);
+        let mut on = |nodes: String| a.deploy(&DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]")));
+        for nodes in [
+            format!("{{name: {second}}}"),
+            format!("{{name: {first}, replicas: 2}}"),
+            format!("{{name: {first}}}, {{name: {second}}}"),
+        ] {
+            assert_eq!(on(nodes).unwrap_err().code, RefusalCode::Conflict);
+        }
+        on(format!("{{name: {first}}}")).unwrap();
     }
 
     #[test]
