@@ -8,7 +8,7 @@ use narun_core::confinement::Confinement;
 use narun_core::ids::{BlobHash, NodeName, SecretName, ServiceName, VolumeName};
 use narun_core::image::Image;
 use narun_core::platform::Platform;
-use narun_engine::input::{Deploy, Request, Submission};
+use narun_engine::input::{Deploy, DeployRules, Request, Submission};
 use narun_spec::schedule::Zone;
 use narun_spec::{
     Constraints, CronPolicy, CronScope, CronSpec, EnvVar, Health, JobSpec, NamedPlace, OnChange, OnNodeLoss, Place,
@@ -64,6 +64,8 @@ pub(crate) struct Deployment {
     pub(crate) ballast: usize,
     pub(crate) secret: Option<SecretName>,
     pub(crate) volumes: Vec<Volume>,
+    /// Whether an empty volume may replace one with data.
+    pub(crate) allows_empty_volumes: bool,
     /// If set, the service is a singleton.
     pub(crate) failover: Option<narun_spec::backup::Failover>,
     /// The timing of the health check, if there is one.
@@ -99,6 +101,7 @@ impl Deployment {
             ballast: 0,
             secret: None,
             volumes: Vec::new(),
+            allows_empty_volumes: false,
             failover: None,
             health: None,
             max_unavailable: 1,
@@ -350,7 +353,7 @@ impl Operation {
                 first_lines: BTreeMap::new(),
                 files: vec![],
                 stopped: false,
-                rules: Default::default(),
+                rules: DeployRules { allows_empty_volumes: deployment.allows_empty_volumes, ..Default::default() },
             })),
             Self::Scale { service, node, replicas } => Request::Scale { service, node, replicas },
             Self::Delete(service) => Request::Delete { service, keep_data: false },

@@ -22,19 +22,50 @@ fn hosts(world: &World) -> Vec<usize> {
     living(world, "db").into_values().flatten().map(|(host, _)| host).collect()
 }
 
+/// Gives `db` the new volume `data`, and cuts its node off before it has created that. No other node may start `db`.
+async fn stays_with_its_node(world: &mut World, first: Deployment) {
+    deployed(world, 0, first.program(Program::Stubborn)).await;
+    at_rest(world, &[]).await;
+    let home = hosts(world)[0];
+    let volumes = world.hosts[home].keeper.volumes().len();
+    let second = Deployment::new("db", "m2", anywhere(1)).volume("data");
+    deployed(world, home, Deployment { allows_empty_volumes: true, ..second }).await;
+    // The old program ignores its signal, so the node is still waiting for it.
+    world.run_for(Duration::from_secs(1)).await;
+    world.fabric.partition(&[world.hosts[home].key]);
+    watch(world, Duration::from_secs(60), |world| assert!(hosts(world).iter().all(|host| *host == home))).await;
+    assert_eq!(world.hosts[home].keeper.volumes().len(), volumes + 1);
+    world.fabric.heal_all();
+    at_rest(world, &[]).await;
+}
+
 #[test]
 fn an_instance_that_gains_a_volume_stays_with_a_node_that_is_cut_off() {
     scenario("an_instance_that_gains_a_volume_stays_with_a_node_that_is_cut_off", 3, async |mut world| {
-        deployed(&mut world, 0, Deployment::new("db", "m1", anywhere(1)).program(Program::Stubborn)).await;
+        stays_with_its_node(&mut world, Deployment::new("db", "m1", anywhere(1))).await;
+    });
+}
+
+#[test]
+fn an_instance_whose_volume_is_replaced_stays_with_a_node_that_is_cut_off() {
+    scenario("an_instance_whose_volume_is_replaced_stays_with_a_node_that_is_cut_off", 3, async |mut world| {
+        stays_with_its_node(&mut world, Deployment::new("db", "m1", anywhere(1)).volume("old")).await;
+    });
+}
+
+#[test]
+fn a_new_volume_does_not_wait_for_the_lost_node_of_the_one_that_it_replaces() {
+    scenario("a_new_volume_does_not_wait_for_the_lost_node_of_the_one_that_it_replaces", 3, async |mut world| {
+        deployed(&mut world, 0, Deployment::new("db", "m1", anywhere(1)).volume("old")).await;
         at_rest(&mut world, &[]).await;
         let home = hosts(&world)[0];
-        deployed(&mut world, home, Deployment::new("db", "m2", anywhere(1)).volume("data")).await;
-        // The old program ignores its signal, so the node is still waiting for it.
-        world.run_for(Duration::from_secs(1)).await;
+        world.run_for(Duration::from_secs(180)).await;
         world.fabric.partition(&[world.hosts[home].key]);
-        watch(&mut world, Duration::from_secs(60), |world| assert!(hosts(world).iter().all(|host| *host == home)))
-            .await;
-        assert_eq!(world.hosts[home].keeper.volumes().len(), 1);
+        world.run_for(Duration::from_secs(60)).await;
+        let second = Deployment::new("db", "m2", anywhere(1)).volume("data");
+        deployed(&mut world, (home + 1) % 3, Deployment { allows_empty_volumes: true, ..second }).await;
+        world.run_for(Duration::from_secs(30)).await;
+        assert!(hosts(&world).iter().any(|host| *host != home));
         world.fabric.heal_all();
         at_rest(&mut world, &[]).await;
     });

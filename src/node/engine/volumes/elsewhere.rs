@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, VolumeId};
 use narun_core::time::Wall;
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::{HeldVolume, InstanceReport};
 
 use super::is_per_node;
+use super::renames::keys;
 use crate::ClusterState;
 use crate::cluster::Availability;
 use crate::services::placement::Drain;
@@ -26,7 +28,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(120);
 const SPLIT_SHOWN_FOR: Duration = Duration::from_secs(7 * 86_400);
 
 impl ClusterState {
-    /// The stored revisions that have had volumes with the IDs of a service's current ones.
+    /// The stored revisions of a service that have had binding volumes, since it was last created.
     fn revisions_with_volumes<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Rev> {
         let history = self.services.get(&service.name).into_iter().flat_map(|stored| &stored.history);
         history.filter(|rev| rev.spec.has_binding_volumes() && rev.revision.origin == service.current.revision.origin)
@@ -39,8 +41,17 @@ impl ClusterState {
             && !self.has_volumes_in(next, instance)
     }
 
+    /// Whether an instance's revision has one of the volumes that bind the service now.
     fn has_volumes_in(&self, service: &Service, instance: &InstanceReport) -> bool {
-        self.revisions_with_volumes(service).any(|rev| rev.revision.number == instance.revision)
+        let revisions = self.revisions_with_volumes(service).filter(|rev| rev.revision.number == instance.revision);
+        revisions.flat_map(|rev| keys(&rev.spec, rev.revision.origin)).any(|(key, _)| self.binds(service, &key))
+    }
+
+    /// Whether a volume, under this or another name, binds the instances of a service from their first start.
+    fn binds(&self, service: &Service, key: &VolumeKey) -> bool {
+        let Rev { spec, revision, .. } = &service.current;
+        let mut binding = keys(spec, revision.origin).filter(|(_, volume)| !spec.binds_when_written(volume));
+        binding.any(|(own, _)| own == *key || self.renames.others(key).contains(&own))
     }
 
     /// The nodes that earlier revisions have chosen for instances with volumes, and that may not have reported those.
@@ -77,8 +88,7 @@ impl ClusterState {
         presumed.retain(|index, node| {
             let mut known = self.reports.volumes_on(node).iter().chain(self.reports.deleted_volumes_on(node));
             let is_its = |HeldVolume { id, .. }: &HeldVolume| {
-                (&id.instance.service, id.instance.index, id.origin)
-                    == (&service.name, *index, service.current.revision.origin)
+                id.instance.index == *index && self.binds(service, &VolumeKey::of(id))
             };
             self.nodes.is_member(node) && !is_in_reach(node) && self.drain_of(node) == Drain::No && !known.any(is_its)
         });
@@ -109,8 +119,7 @@ impl ClusterState {
         if is_per_node(&service.current.spec) {
             return Vec::new();
         }
-        let claims = self.reports.incumbents(&service.name, service.current.launch_hash, |it| self.nodes.boot(it));
-        let homes = self.homes(service, &claims);
+        let homes = self.reported_homes(service);
         let mut problems: Vec<_> =
             homes.iter().filter_map(|(index, home)| self.left_behind_problem(service, *index, home)).collect();
         if self.revisions_with_volumes(service).all(|rev| !is_per_node(&rev.spec)) {
