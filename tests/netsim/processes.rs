@@ -78,6 +78,8 @@ struct Run {
     /// The index of the stamp, if this is a started attempt of a ledger run.
     stamp: Option<usize>,
     is_timed_out: bool,
+    /// Whether the run was asked to stop.
+    is_stopping: bool,
 }
 
 impl Run {
@@ -141,10 +143,10 @@ impl Keeper {
         change(&mut self.lock().volumes)
     }
 
-    /// Calls `look` for each program that has started and not exited, except the proxy.
-    pub(crate) fn each_program(&self, mut look: impl FnMut(&LaunchPlan, Program)) {
+    /// Calls `look` for each program that has started and not exited, except the proxy, with whether it is stopping.
+    pub(crate) fn each_program(&self, mut look: impl FnMut(&LaunchPlan, Program, bool)) {
         for run in self.lock().runs.values().filter(|run| run.lives() && !run.kept.plan.is_proxy()) {
-            run.program.into_iter().for_each(|program| look(&run.kept.plan, program));
+            run.program.into_iter().for_each(|program| look(&run.kept.plan, program, run.is_stopping));
         }
     }
 
@@ -286,7 +288,9 @@ impl Keeper {
             is_starting: true,
         };
         let lease = kept.plan.lease_until;
-        state.runs.insert(run, Run { kept, lease, program: None, stamp: None, is_timed_out: false });
+        state
+            .runs
+            .insert(run, Run { kept, lease, program: None, stamp: None, is_timed_out: false, is_stopping: false });
         if lease.is_some() {
             tokio::spawn(self.clone().enforce_lease(run));
         }
@@ -386,7 +390,9 @@ impl Keeper {
     fn signal(&self, run: RunId, signal: i32) {
         let deaf = {
             let State { runs, evidence, .. } = &mut *self.lock();
-            let Some(held) = runs.get(&run) else { return };
+            let Some(held) = runs.get_mut(&run) else { return };
+            held.is_stopping |= signal == SIGTERM;
+            let held = &runs[&run];
             self.0.proxies.signalled(&run);
             evidence.signalled(&held.kept, runs.values().map(|run| &run.kept));
             held.program == Some(Program::Stubborn)

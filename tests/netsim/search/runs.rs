@@ -21,6 +21,7 @@ pub(super) struct Run {
     pub(super) plan: LaunchPlan,
     pub(super) program: Program,
     pub(super) since: Instant,
+    is_stopping: bool,
 }
 
 #[derive(Default)]
@@ -55,12 +56,12 @@ impl Runs {
     pub(super) fn look(&mut self, world: &World) -> Vec<RunId> {
         let (mut before, mut started) = (std::mem::take(&mut self.0), Vec::new());
         for (host, it) in world.hosts.iter().enumerate() {
-            it.keeper.each_program(|plan, program| {
+            it.keeper.each_program(|plan, program, is_stopping| {
                 let run = before.remove(&plan.run).unwrap_or_else(|| {
                     started.push(plan.run);
-                    Run { host, plan: plan.clone(), program, since: Instant::now() }
+                    Run { host, plan: plan.clone(), program, since: Instant::now(), is_stopping }
                 });
-                self.0.insert(plan.run, run);
+                self.0.insert(plan.run, Run { is_stopping, ..run });
             });
         }
         started
@@ -70,13 +71,17 @@ impl Runs {
         self.0.values().filter(move |run| run.is_instance() && run.service() == service)
     }
 
-    /// What each service runs, if all its instances run the same, have done so for a while, and one of them is on a
-    /// host that `is_known` selects.
+    /// What each service runs, if all its instances run the same, have done so for a while and are not stopping, and
+    /// one of them is on a host that `is_known` selects.
     pub(super) fn steady(&self, is_known: impl Fn(usize) -> bool) -> Running {
         let of_service = |run: &Run| {
             let same = (run.mark(), run.values());
-            let is_same =
-                |other: &Run| other.is_steady() && other.program.serves() && (other.mark(), other.values()) == same;
+            let is_same = |other: &Run| {
+                other.is_steady()
+                    && other.program.serves()
+                    && !other.is_stopping
+                    && (other.mark(), other.values()) == same
+            };
             self.instances(run.service()).all(is_same).then(|| (run.service().clone(), same))
         };
         self.0.values().filter(|run| run.is_instance() && is_known(run.host)).filter_map(of_service).collect()

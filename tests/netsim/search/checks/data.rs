@@ -35,6 +35,8 @@ struct Store {
     rival: Option<usize>,
     /// The mark of the release that last started on it.
     mark: String,
+    /// The ID of that release's first revision there. The other side of a partition may have deployed it too.
+    revision: Option<String>,
     /// The hosts that have listed the last copy, or that release and the instance on its host.
     known_to: BTreeSet<usize>,
 }
@@ -51,7 +53,7 @@ pub(in crate::search) struct Data {
 /// A volume that two hosts have created unknown to each other.
 struct Split {
     hosts: [usize; 2],
-    /// The volume of an image counts only once it has rows on both, and both can report that.
+    /// Whether both have run at the same time, so that they could report it. The volume of an image also needs rows.
     counts: bool,
     is_reported: bool,
 }
@@ -89,8 +91,7 @@ impl Data {
             let is_second = |it: &&Store| it.volume == given.id && installation == 0 && it.rows.is_disjoint(&rows);
             let unknown = before.as_ref().filter(is_second).and_then(|it| rival_of(run, it));
             let at_other_path = (is_new && before.is_none()).then(|| self.note_rival(&key, run, &given.id)).flatten();
-            let split =
-                |other| Split { hosts: [other, run.host], counts: !is_of_image(&given.id.name), is_reported: false };
+            let split = |other| Split { hosts: [other, run.host], counts: false, is_reported: false };
             self.split.extend(unknown.or(at_other_path).map(|other| (given.id.clone(), split(other))));
             let is_split = unknown.is_some() || before.as_ref().is_some_and(|store| store.rival == Some(run.host));
             let rival = match &before {
@@ -109,8 +110,8 @@ impl Data {
                 }
             }
             copies.push(copy);
-            self.stores
-                .insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark: run.mark(), known_to });
+            let (mark, revision) = (run.mark(), first_revision(world, run));
+            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark, revision, known_to });
         }
     }
 
@@ -154,7 +155,7 @@ impl Data {
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
         }
-        for Store { volume, copies, mark, known_to, .. } in self.stores.values_mut() {
+        for Store { volume, copies, mark, revision, known_to, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
             let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
@@ -168,14 +169,16 @@ impl Data {
                 let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
                 view.volumes.iter().any(is_last)
                     || (view.instances_of(service).iter().any(is_there)
-                        && revisions.any(|it| mark_in(&it.spec.args) == *mark))
+                        && revisions.any(|it| {
+                            revision.as_ref().map_or_else(|| mark_in(&it.spec.args) == *mark, |id| it.id == *id)
+                        }))
             }));
         }
         for (id, Split { hosts, counts, is_reported }) in &mut self.split {
             let has_rows = |host: &usize| {
                 world.hosts[*host].keeper.with_volumes(|it| it.present.get(id).is_some_and(|it| !it.rows.is_empty()))
             };
-            *counts |= hosts.iter().all(|host| world.runs(*host) && has_rows(host));
+            *counts |= hosts.iter().all(|host| world.runs(*host) && (!is_of_image(&id.name) || has_rows(host)));
             *is_reported |= world.up().into_iter().any(|host| is_split_reported(world, host, id, *hosts));
         }
         for host in &world.hosts {
@@ -205,6 +208,13 @@ impl Data {
         );
         self.dropped.iter().map(judge).chain(split).collect()
     }
+}
+
+/// The ID of the oldest revision with the release of a run, among those of its node. `None` if the node is down.
+fn first_revision(world: &World, run: &Run) -> Option<String> {
+    let view = world.runs(run.host).then(|| world.view(run.host))?;
+    let mut oldest_first = view.service(run.service().as_str())?.history.iter().rev();
+    oldest_first.find(|it| mark_in(&it.spec.args) == run.mark()).map(|it| it.id.clone())
 }
 
 fn judge_empty(
