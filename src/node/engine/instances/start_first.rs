@@ -54,10 +54,14 @@ pub(super) fn must_wait(asked: &Asked<'_>, one: &Supervisor, has_outgoing: bool)
 /// its replacement. The same happens before a `stop-first` revision, which must not start beside the outgoing instance.
 pub(super) fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
     let (wanted, is_abandoned) = (asked.current.rev.launch_hash, !asked.starts_first && !one.is_ready());
-    let returns = |outgoing: &Supervisor| is_abandoned || outgoing.target().launch_hash == wanted;
-    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && returns(outgoing))
-        && one.target().launch_hash != wanted
-    {
+    let returns = |outgoing: &Supervisor| {
+        outgoing.is_ready()
+            && one.target().launch_hash != wanted
+            && (is_abandoned || outgoing.target().launch_hash == wanted)
+    };
+    // The order is not part of the launch hash. After it has changed, each of the two would wait for the other.
+    let blocks = |outgoing: &Supervisor| !asked.starts_first && one.is_idle() && outgoing.is_running();
+    if let Some(outgoing) = outgoing.filter(|outgoing| returns(outgoing) || blocks(outgoing)) {
         std::mem::swap(one, outgoing);
     }
 }
@@ -195,6 +199,24 @@ mod tests {
             exits(&mut node, run);
         }
         assert_eq!(launched(&mut node).iter().map(|plan| plan.overlaps).collect::<Vec<_>>(), [false]);
+    }
+
+    #[test]
+    fn an_update_that_becomes_stop_first_continues_after_its_new_run_has_exited() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        node.wait(READY);
+        let second = deployed(&mut node, "v2");
+        node.deploy("{name: web, tag: v2, order: stop-first}").unwrap();
+        assert_eq!((launched(&mut node), stopped(&mut node)), (vec![], vec![]));
+        exits(&mut node, second.run);
+        node.wait(READY);
+        assert_eq!((launched(&mut node), stopped(&mut node)), (vec![], vec![first.run]));
+        exits(&mut node, first.run);
+        assert_eq!(
+            launched(&mut node).iter().map(|plan| (plan.revision, plan.overlaps)).collect::<Vec<_>>(),
+            [(3, false)]
+        );
     }
 
     #[test]
