@@ -324,6 +324,26 @@ fn a_shared_volume_that_left_the_file_can_be_deleted_while_the_others_are_in_use
 }
 
 #[test]
+fn the_shared_volume_of_a_deleted_app_stays_until_its_programs_have_exited() {
+    let mut hosts = Hosts::new();
+    hosts.up(SHARED).unwrap();
+    let (home, old) = (hosts.home(), "shop-shared-0/uploads".to_owned());
+    let node = &mut hosts.0[home].node;
+    node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }).unwrap();
+    // The programs ignore their signals, while the app is created again.
+    assert_eq!(node.take(|effect| matches!(effect, Effect::Signal { .. }).then_some(())).len(), 3);
+    up(node, Up { allows_empty_volumes: true, ..request("v1", SHARED) }).unwrap();
+    let which = WhichVolumes { service: name("shop-shared"), index: None, name: None, node: None, unused: true };
+    node.request(Request::DeleteVolumes { which, now: true }).unwrap();
+    let has_old = |hosts: &Hosts| hosts.0[home].disk.keys().any(|id| id.origin == 0 && id.to_string() == old);
+    hosts.run();
+    assert!(has_old(&hosts));
+    // Their grace period ends.
+    hosts.run();
+    assert!(!has_old(&hosts));
+}
+
+#[test]
 fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "nodes: [{name: n1}],", "data")).unwrap();

@@ -117,8 +117,15 @@ impl ClusterState {
         let is_orphan =
             self.services.get(&id.instance.service).is_some_and(|it| it.current.revision.origin != id.origin);
         let others = self.renames.other_ids(id);
-        self.is_mounted_here(&id.instance, |mount| {
-            !is_orphan && others.iter().chain([id]).any(|it| it.name == mount.name)
+        let counts = |mount: &SharedVolume| !is_orphan && others.iter().chain([id]).any(|it| it.name == mount.name);
+        self.is_mounted_here(&id.instance, counts) || (is_orphan && self.has_deleted_sharer(&id.instance.service))
+    }
+
+    /// Whether this node still has an instance of a sharer that was deleted, and has been created again since.
+    fn has_deleted_sharer(&self, owner: &ServiceName) -> bool {
+        self.parts_beside(owner).filter_map(|name| self.services.get(name)).any(|part| {
+            let mut revisions = self.revisions_here(part);
+            revisions.any(|rev| rev.spec.shares_volumes() && rev.revision.origin != part.current.revision.origin)
         })
     }
 
