@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
-use narun_core::ids::VolumeId;
+use narun_core::ids::{NodeName, VolumeId};
 use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::Up;
@@ -130,6 +130,22 @@ fn data_follows_renames_of_its_part_and_its_volume_and_returns_with_a_rollback()
     roll_back(&mut hosts.0[1].node, Some(1), &[]).unwrap();
     assert_eq!(hosts.run(), ["shop-db-0: shop-db-0/data"]);
     assert_eq!(hosts.volumes(), ["shop-db-0/data"]);
+}
+
+#[test]
+fn a_part_is_not_renamed_while_the_node_that_may_have_created_its_volume_is_down() {
+    let Hosts([Host { mut node, .. }, Host { node: mut other, .. }]) = Hosts::new();
+    exchange(&mut node, &mut other);
+    let [first, second] = ["n1", "n2"].map(|it| NodeName::new(it).unwrap());
+    node.request(Request::DrainNode { node: first.clone() }).unwrap();
+    up(&mut node, request("v1", &database("db", "", "data"))).unwrap();
+    node.request(Request::UncordonNode { node: first }).unwrap();
+    node.wait(Duration::from_secs(60));
+
+    let renamed = || request("v2", &database("pg", "renamedFrom: db,", "data"));
+    assert_eq!(up(&mut node, renamed()).unwrap_err().code, RefusalCode::Conflict);
+    node.request(Request::DrainNode { node: second }).unwrap();
+    up(&mut node, renamed()).unwrap();
 }
 
 #[test]

@@ -158,6 +158,9 @@ impl Comparison<'_> {
                 };
                 return Err(Refusal::conflict(format!("cannot rename `{from}`: `{to}` {state}")).hint(hint));
             }
+            if from.service != to.service {
+                cluster.check_reported(from)?;
+            }
             let is_shared = self.app.and_then(owner_name).is_some_and(|owner| owner == to.service);
             if let Some((_, other)) = cluster.copies_of(from).find(|(_, id)| is_shared && id.instance.index > 0) {
                 let text = format!("cannot share `{from}`: each of several instances has its own data");

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::{NodeKey, VolumeId};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::{HeldVolume, InstanceReport};
@@ -98,6 +99,21 @@ impl ClusterState {
     /// The node out of reach that may have created the volumes of a singleton, if no node is known to have them.
     pub(crate) fn presumed_holder(&self, service: &Service) -> Option<NodeKey> {
         self.presumed_homes(service, &BTreeMap::new()).remove(&0).filter(|_| self.holders_of(service, 0).is_empty())
+    }
+
+    /// Refuses to give a service's volumes to another while a node may have created them. The other service would not
+    /// wait for that node.
+    pub(super) fn check_reported(&self, from: &VolumeKey) -> Result<(), Refusal> {
+        let Some(service) = self.services.get(&from.service) else { return Ok(()) };
+        let assignments = self.assignments.get(&service.name).into_iter().flatten();
+        let assigned = assignments.filter_map(|it| Some((it.index, it.node?))).collect();
+        let mut presumed = self.presumed_homes(service, &assigned).into_iter();
+        let Some((_, node)) = presumed.find(|(index, _)| self.holders_of(service, *index).is_empty()) else {
+            return Ok(());
+        };
+        let node = self.shown(&node);
+        Err(Refusal::conflict(format!("cannot rename `{from}`: `{node}` may have created it, and is out of reach"))
+            .hint(format!("try again when the node returns; after `narun node drain {node}`, the volume starts empty")))
     }
 
     /// A volume of an instance that `node` lacks and another node has, because the instance has moved without it.
