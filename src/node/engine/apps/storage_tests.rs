@@ -14,6 +14,7 @@ use crate::input::{Input, Request};
 use crate::solo_cluster::name;
 use crate::tests::BINARY;
 use crate::transfers::{Places, TransferRequest};
+use crate::view::ProblemCode;
 
 const DB: &str = "services: {db: {image: 'db:1'}}";
 
@@ -70,6 +71,18 @@ fn the_volume_of_an_image_binds_its_instance_once_it_has_data() {
     hosts.write();
     assert!(!hosts.is_movable());
     assert_eq!(hosts.deploy(1, "/data", DB), Ok((vec![], vec![])));
+}
+
+#[test]
+fn a_vanished_volume_is_reported_although_no_write_to_it_was_seen() {
+    let mut hosts = Hosts::new();
+    hosts.started(DB);
+    let home = hosts.home();
+    hosts.0[home].disk.clear();
+    hosts.0[home].scan();
+    assert_eq!(hosts.run(), [""; 0]);
+    let problems = hosts.0[0].node.problems();
+    assert!(problems.iter().any(|it| it.code == ProblemCode::VolumeMissing), "{problems:?}");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use narun_crdt::roster::{HeldVolume, Subject, Volumes as Report};
 
 use crate::ClusterState;
 use crate::services::Service;
+use crate::services::placement::Assignment;
 use crate::view::{Problem, ProblemCode};
 
 impl ClusterState {
@@ -100,7 +101,15 @@ impl ClusterState {
     }
 
     pub(crate) fn missing_volumes(&self, service: &Service) -> Vec<Problem> {
-        let missing = self.volumes_of(service).filter(|(node, held)| self.reports.is_missing(node, &held.id));
+        // A volume that seems unwritten holds its instance too, because its last writes may have gone unnoticed.
+        let assignments = self.assignments.get(&service.name).filter(|all| !all.is_empty());
+        let is_needed = |node: &NodeKey, held: &HeldVolume| {
+            let is_its = |it: &Assignment| it.index == held.id.instance.index && it.node == Some(*node);
+            !self.is_unwritten(&service.current.spec, node, held)
+                || assignments.is_none_or(|all| all.iter().any(is_its))
+        };
+        let copies = self.current_copies(service);
+        let missing = copies.filter(|(node, held)| self.reports.is_missing(node, &held.id) && is_needed(node, held));
         let problem = |(node, HeldVolume { id, .. }): (&NodeKey, &HeldVolume)| {
             let (node, folder) = (self.shown(node), Layout::new("").volume(id));
             let restore = self.restore_hint(id);
