@@ -2,7 +2,7 @@
 //! reappear.
 
 use narun_crdt::document::REVISIONS_MAX;
-use narun_engine::view::View;
+use narun_engine::view::{ServiceView, View};
 
 use super::Check;
 use crate::journal::{Deployed, Journal};
@@ -10,7 +10,8 @@ use crate::world::World;
 
 /// Checks that a node that has just restarted, and has not yet heard from any peer, knows every write it acknowledged.
 pub(crate) fn after_a_restart(world: &World, host: usize) {
-    let result = keeps(&world.journal, &[host], &world.view(host));
+    // Another node's deletion with `--keep-data` writes a stopped revision first, which may have arrived alone.
+    let result = keeps(&world.journal, &[host], &world.view(host), |shown| shown.current.cause == "delete");
     world.trace.verdict(Check::WritesSurvive, result.map_err(|text| format!("after a restart, n{host} {text}")));
 }
 
@@ -19,13 +20,18 @@ pub(crate) fn kept_everywhere(world: &World) -> Result<(), String> {
     let up = world.up();
     for host in &up {
         let view = world.view(*host);
-        keeps(&world.journal, &up, &view).map_err(|text| format!("n{host} {text}"))?;
+        keeps(&world.journal, &up, &view, |_| false).map_err(|text| format!("n{host} {text}"))?;
         whole(&world.journal, &view).map_err(|text| format!("n{host} {text}"))?;
     }
     Ok(())
 }
 
-fn keeps(journal: &Journal, at: &[usize], view: &View) -> Result<(), String> {
+fn keeps(
+    journal: &Journal,
+    at: &[usize],
+    view: &View,
+    may_remain: impl Fn(&ServiceView) -> bool,
+) -> Result<(), String> {
     for (service, mark) in journal.owed(at) {
         let shown = view.services.iter().find(|shown| shown.name == service);
         let shown = shown.ok_or_else(|| format!("does not know `{service}`, deployed as {mark}"))?;
@@ -35,7 +41,8 @@ fn keeps(journal: &Journal, at: &[usize], view: &View) -> Result<(), String> {
     }
     for service in journal.buried(at) {
         // The journal lacks the revisions that narun writes by itself, and those of an app's parts.
-        let is_shown = view.service(service.as_str()).is_some_and(|shown| shown.current.reason.is_none());
+        let is_shown =
+            view.service(service.as_str()).is_some_and(|shown| shown.current.reason.is_none() && !may_remain(shown));
         if is_shown && !view.apps.owners.contains_key(&service) {
             return Err(format!("shows `{service}`, which was deleted"));
         }

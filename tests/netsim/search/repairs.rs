@@ -64,8 +64,7 @@ pub(super) async fn reset(user: User) -> Option<()> {
 pub(super) async fn redeploy(mut user: User, service: ServiceName) -> Option<()> {
     user.team = team_of(service.as_str())?;
     if user.view().apps.owners.contains_key(&service) {
-        let down = Request::DeleteApp { app: user.app(), keep_data: None };
-        return if apps::up(user.clone()).await.is_some() { Some(()) } else { user.ask(down).await };
+        return redeploy_app(user).await;
     }
     let template = user.with_history(|history| history.releases_of(&service).next().map(|release| release.template))?;
     let mut file = user.author().template(template);
@@ -75,6 +74,11 @@ pub(super) async fn redeploy(mut user: User, service: ServiceName) -> Option<()>
         Some(()) => Some(()),
         None => user.ask(Request::Delete { service, keep_data: false }).await,
     }
+}
+
+async fn redeploy_app(user: User) -> Option<()> {
+    let down = Request::DeleteApp { app: user.app(), keep_data: None };
+    if apps::up(user.clone()).await.is_some() { Some(()) } else { user.ask(down).await }
 }
 
 /// Follows the hints of the problems that wait for a user's decision.
@@ -109,6 +113,13 @@ pub(super) async fn follow_hint(user: User, problem: Problem) -> Option<()> {
             user.with_history(|history| history.rewound.insert(service.clone()));
             let which = WhichVolumes { service, index: Some(index), name: None, node, unused: false };
             user.send(Request::DeleteVolumes { which, now: false }).await?;
+        }
+        // An app that still has a part is repaired through that.
+        "app-failed" => {
+            let mut apps = view.services.iter().filter_map(|service| view.apps.owners.get(&service.name));
+            if apps.all(|of| of.app.as_str() != problem.subject) {
+                redeploy_app(User { team: team_of(&problem.subject)?, ..user }).await?;
+            }
         }
         "volume-deletion-pending" => {
             let service = view.volumes.iter().map(|volume| volume.id.instance.clone()).find(is_about)?.service;

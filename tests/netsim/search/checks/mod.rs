@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
 use narun_engine::services::placement::Withheld;
-use narun_engine::view::{Problem, ServiceView, View};
+use narun_engine::view::{Problem, ProblemCode, ServiceView, View};
 use narun_spec::Source;
 
 use super::faults::Fault;
@@ -102,10 +102,15 @@ impl Scene<'_> {
         self.problems.iter().any(|it| is_about(&it.subject) || Some(it.subject.as_str()) == app)
     }
 
-    /// Whether an instance of a service is stopped because its node is drained, and `status` reports the service.
-    fn is_drained(&self, service: &ServiceName) -> bool {
+    /// Whether `status` reports a service whose instance is held by a drain or a missing volume. Only a user ends those.
+    fn is_held(&self, service: &ServiceName) -> bool {
         let drained = Some(Withheld::Drained.to_string());
-        self.view.instances_of(service).iter().any(|one| one.error == drained) && self.is_reported(service)
+        self.view.instances_of(service).iter().any(|one| {
+            let subject = format!("{service}-{}", one.index);
+            let is_missing =
+                self.problems.iter().any(|it| it.code == ProblemCode::VolumeMissing && it.subject == subject);
+            is_missing || (one.error == drained && self.is_reported(service))
+        })
     }
 
     /// The problems, for a message.

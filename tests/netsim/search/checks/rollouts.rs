@@ -295,6 +295,8 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         {
             return None;
         }
+        // A rollback that has not taken effect can also have left the values that ran.
+        () if listing.clone().any(|it| is_pending_rollback(it) && lists_values(it)) => return None,
         // Like later code, later values may have run on an instance that has been replaced since.
         () if numbers(&run.values()) > numbers(values)
             && healthy_values.contains(&(service.clone(), run.mark(), run.values()))

@@ -162,17 +162,13 @@ fn parts_match(scene: &Scene) -> Result<(), String> {
             let owned =
                 view.apps.owners.iter().filter(|(it, of)| of.app == *name && view.service(it.as_str()).is_some());
             // A removed part stays until the revision is healthy, which takes a ready instance of each part,
-            // and none that has its data on a drained node.
+            // and none that is held.
             let is_ready = |name: &ServiceName| {
                 view.service(name.as_str()).is_some_and(|it| it.current.owns_shared_volumes())
                     || view.instances_of(name).iter().any(|one| one.ready && one.current)
             };
             let is_stuck = matches!(current.outcome, AppOutcome::Failed(_))
-                || current
-                    .revision
-                    .parts
-                    .iter()
-                    .any(|part| !is_ready(&part.service) || scene.is_drained(&part.service));
+                || current.revision.parts.iter().any(|part| !is_ready(&part.service) || scene.is_held(&part.service));
             let owned = owned.filter(|(it, _)| !(is_stuck && current.revision.retiring.contains(it)));
             let found: BTreeSet<_> = owned.map(|(it, of)| (it, of.stamp.0)).filter(|(it, _)| is_kept(it)).collect();
             if found != listed {

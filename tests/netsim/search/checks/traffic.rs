@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use narun_core::ids::{RunId, ServiceName};
-use narun_core::traffic::{Action, Backend};
+use narun_core::traffic::{Action, Backend, Withdrawal};
 use narun_engine::apps::view::AppOutcome;
 use narun_engine::certificates::ForProxy;
 use narun_engine::traffic::view::RouteState;
@@ -49,11 +49,11 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         if can_run(scene, service) && is_open && has_certificate && !scene.view.services.iter().any(|it| is_other(it)) {
             verdicts.push(verdict(Check::RoutesServe, failure.is_ok(), what));
         } else if failure.is_err() {
-            // A rollout that waits for a lost or drained node leaves the route with the part that it removes.
+            // A rollout that waits for a lost node or a held instance leaves the route with the part that it removes.
             let app = scene.view.apps.owners.get(name).and_then(|of| scene.view.apps.all.get(&of.app));
             let retiring = app.filter(|it| {
                 let waits =
-                    !scene.is_whole || it.current.revision.parts.iter().any(|part| scene.is_drained(&part.service));
+                    !scene.is_whole || it.current.revision.parts.iter().any(|part| scene.is_held(&part.service));
                 it.current.outcome == AppOutcome::RollingOut && waits
             });
             let mut retiring = retiring.into_iter().flat_map(|app| &app.current.revision.retiring);
@@ -142,6 +142,9 @@ impl Certificates {
                 let served = keys.certificates.iter().find(|served| served.hosts.contains(&route.host));
                 let last = served.map(|it| (Instant::now(), it.key.name.to_string())).or(before.remove(&key));
                 let Some((at, secret)) = last else { continue };
+                // A node can die before it has loaded its certificates. Its new proxy then fails the health path.
+                let is_unfinished = !world.runs(host) && table.withdrawal == Some(Withdrawal::Starting);
+                let at = if is_unfinished { Instant::now() } else { at };
                 let team = route.service.as_ref().and_then(|service| team_of(service.as_str()));
                 // Users can name a certificate that is for another domain, or that the node may not read.
                 let is_edited = route.service.as_ref().is_some_and(|service| !history.was_always_plain(service))

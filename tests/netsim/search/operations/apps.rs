@@ -188,9 +188,10 @@ async fn deploy(user: &mut User, file: AppFile, tag: String) -> Option<()> {
     let Response::AppRevised(checked) = self::check(user, &mut check).await? else { return None };
     user.with_history(|history| {
         for (release, part) in releases.into_iter().zip(&file.parts) {
-            let notes = checked.parts.iter().flat_map(|part| part.notes.clone()).collect();
             let key = (release.spec.name.clone(), part.file.mark.clone());
-            history.releases.entry(key).or_insert(Release { notes, ..release });
+            // The same release can be deployed again with other warnings.
+            let notes = checked.parts.iter().flat_map(|part| part.notes.clone());
+            history.releases.entry(key).or_insert(release).notes.extend(notes);
         }
     });
     user.journal.add_parts(check.parts.iter().map(|part| part.spec.name.clone()));
