@@ -65,5 +65,5 @@ def await_notice(world: World, text: str, since: float) -> bool:
 
 
 def close_losses(world: World) -> None:
-    """Ends the intervals of restores whose outcome was unknown, now that the cluster is at rest."""
+    """Ends the intervals of restores that had no certain end, now that the cluster is at rest."""
     world.expected.losses = [(start, min(end, time.time())) for start, end in world.expected.losses]

@@ -42,10 +42,12 @@ def restore(world: World) -> bool:
     chosen = world.step.random.choice(snapshots[-2:])
     taken_at, start = parse_time(chosen["taken_at"]), time.time()
     result = world.narun("volume", "restore", instance, "--snapshot", chosen["id"], "--yes")
+    # The instance keeps running on a host that is only cut off, and the command warns of that.
+    is_over = result.succeeded and "may still accept writes" not in result.stderr
     if result.succeeded or result.is_uncertain:
-        world.expected.losses.append((taken_at, time.time() if result.succeeded else float("inf")))
+        world.expected.losses.append((taken_at, time.time() if is_over else float("inf")))
     later = {row for row, request in list(world.clients.rows.items()) if taken_at + 5 < request.start < start - 10}
-    if result.succeeded and later and (rows := world.clients.read_rows(world.clients.ingress_hosts()[0])):
+    if is_over and later and (rows := world.clients.read_rows(world.clients.ingress_hosts()[0])):
         world.check("effect", "rows from after the snapshot still exist" if later & rows else None)
     return world.require_progress(result)
 
