@@ -18,10 +18,9 @@ use super::{App, Sent, undone};
 use crate::ClusterState;
 use crate::files::same_files;
 use crate::input::NewFile;
-use crate::services::draft::{Draft, same_images};
+use crate::services::draft::{Draft, same_images, unused_generation};
 use crate::services::requests::PAUSE;
 use crate::services::{Rev, Service};
-use crate::view::RevisionHealth;
 use crate::volumes::path_note;
 use crate::volumes::renames::keys;
 
@@ -211,14 +210,9 @@ impl ClusterState {
         let has_lost_owner = current.spec.shares_volumes() && self.owner_for(known).is_none();
         let is_restarted =
             (keeps_values && planned.part.secrets.iter().any(is_new_value)) || self.is_stuck(known) || has_lost_owner;
-        // An attempt with the same launch hash would count as failed already, and its `preDeploy` would not run again.
-        let outcomes = self.outcomes(known);
-        let has_failed = |rev: &Rev| {
-            let is_unproven = outcomes.health(rev).is_some_and(|health| health != RevisionHealth::Healthy);
-            is_unproven && has_content(rev) && !spec.replaces(&rev.spec)
-        };
-        let generation = match is_restarted || (is_replaced && known.history.iter().any(has_failed)) {
-            true => known.history.iter().map(|rev| rev.revision.generation).max().unwrap_or_default().saturating_add(1),
+        let is_alike = |rev: &Rev| has_content(rev) && !spec.replaces(&rev.spec);
+        let generation = match is_restarted || (is_replaced && self.was_tried_in_vain(known, is_alike)) {
+            true => unused_generation(known),
             false => current.revision.generation,
         };
         planned.replaces = known.wants_instances() && (is_replaced || is_restarted);

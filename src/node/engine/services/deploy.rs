@@ -17,13 +17,13 @@ use crate::effect::Response;
 use crate::files::same_files;
 use crate::input::{Deploy, NewFile};
 use crate::out::Out;
-use crate::services::Service;
-use crate::services::draft::{Draft, generation, reloads, same_images, unchanged};
+use crate::services::draft::{Draft, generation, reloads, same_images, unchanged, unused_generation};
 use crate::services::dry_runs::DryRuns;
 use crate::services::dry_runs::Preview;
 use crate::services::eligibility::held_against;
 use crate::services::outcomes::is_given_up;
 use crate::services::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
+use crate::services::{Rev, Service};
 
 /// The maximum number of services in a cluster.
 pub(crate) const SERVICES_MAX: usize = 10_000;
@@ -43,15 +43,15 @@ impl Editor<'_> {
         let Deploy { spec, acks, acks_timeout, files, .. } = deploy;
         let same = self.cluster().services.get(&spec.name).filter(|_| is_same);
         // Users redeploy an unchanged service after fixing the cause of its failure.
-        let is_stuck = same.is_some_and(|same| self.cluster().is_stuck(same));
-        let same = same.filter(|_| !is_stuck).map(unchanged);
+        let retry = same.filter(|same| self.cluster().is_stuck(same)).map(unused_generation);
+        let same = same.filter(|_| retry.is_none()).map(unchanged);
         for file in files {
             self.put_file(file, out)?;
         }
         if same.is_some() {
             return Ok(same);
         }
-        let draft = Draft { generation: draft.generation + u32::from(is_stuck), ..draft };
+        let draft = Draft { generation: retry.unwrap_or(draft.generation), ..draft };
         let response = if acks > 1 {
             self.revise_and_reply_when_stored(&spec, draft, id, (acks, acks_timeout), out);
             None
@@ -133,9 +133,13 @@ impl ClusterState {
                 && same_files(&known.current.files, &files)
                 && revision.stopped == *stopped
         });
+        let is_alike = |rev: &Rev| {
+            same_images(&rev.revision.images, images) && same_files(&rev.files, &files) && !spec.replaces(&rev.spec)
+        };
+        let retried = known.filter(|known| !is_alike(&known.current) && self.was_tried_in_vain(known, is_alike));
         let draft = Draft {
             stopped: *stopped,
-            generation: known.map_or(0, generation),
+            generation: retried.map(unused_generation).or(known.map(generation)).unwrap_or_default(),
             reloads: known.map_or(0, reloads),
             ..Draft::of_deploy(images.clone(), files)
         };

@@ -79,6 +79,11 @@ pub(crate) fn generation(service: &Service) -> u32 {
     service.current.revision.generation
 }
 
+/// A generation that no retained revision has, so that its launch hash and its request for `preDeploy` are new.
+pub(crate) fn unused_generation(service: &Service) -> u32 {
+    service.history.iter().map(|rev| rev.revision.generation).max().unwrap_or_default().saturating_add(1)
+}
+
 pub(crate) fn reloads(service: &Service) -> u32 {
     service.current.revision.reloads
 }

@@ -128,6 +128,14 @@ impl ClusterState {
         outcomes
     }
 
+    /// Whether a revision that `is_alike` selects has not become healthy. Another attempt with its launch hash would
+    /// count as failed already, and its `preDeploy` would not run again.
+    pub(crate) fn was_tried_in_vain(&self, service: &Service, is_alike: impl Fn(&Rev) -> bool) -> bool {
+        let outcomes = self.outcomes(service);
+        let is_unproven = |rev: &Rev| outcomes.health(rev).is_some_and(|health| health != RevisionHealth::Healthy);
+        service.history.iter().any(|rev| is_alike(rev) && is_unproven(rev))
+    }
+
     /// The revisions that instances run, or that worked before those. A series of failed deploys must not push them out
     /// of the history, because their files would be removed under the running programs.
     pub(crate) fn revisions_in_use(&self, service: &Service) -> BTreeSet<RevisionId> {
