@@ -173,7 +173,9 @@ impl Editor<'_> {
         let plan = Plan { stamp: request.stamp, ..self.cluster().plan_app_rollback(request)? };
         let mut changed = plan.parts.iter().filter(|planned| planned.change != PartChange::Unchanged);
         changed.try_for_each(|planned| {
-            self.cluster().check_named_nodes(&planned.spec).and(self.cluster().check_fields_known(&planned.spec))
+            self.cluster().check_named_nodes(&planned.spec)?;
+            self.cluster().check_fields_known(&planned.spec)?;
+            self.cluster().check_volumes(&planned.spec)
         })?;
         self.cluster().volumes_in(&plan).check_places(self.cluster())?;
         self.submit_plan(plan, &request.remove, request.dry_run, out)

@@ -44,7 +44,8 @@ impl Editor<'_> {
         self.cluster().check_named_nodes(&earlier.spec)?;
         self.cluster().check_fields_known(&earlier.spec)?;
         self.cluster().check_claims(&[&*earlier.spec], &[])?;
-        let spec = spec_after(service, &earlier);
+        let spec = self.cluster().spec_like(&earlier);
+        self.cluster().check_volumes(&spec)?;
         self.cluster()
             .compare_volumes(&[(&spec, service.current.revision.origin)], &[], None)
             .check_places(self.cluster())?;
@@ -60,9 +61,7 @@ impl Editor<'_> {
     }
 
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
-        // A revision that differs only by a pause can only have been named in order to undo the pause.
-        let service = self.cluster().services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
-        let spec = service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier));
+        let spec = self.cluster().spec_like(earlier);
         for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }
@@ -91,6 +90,13 @@ impl Editor<'_> {
 }
 
 impl ClusterState {
+    /// The specification that a rollback to `earlier` writes.
+    fn spec_like(&self, earlier: &Rev) -> ServiceSpec {
+        // A revision that differs only by a pause can only have been named in order to undo the pause.
+        let service = self.services.get(&earlier.spec.name).filter(|service| would_change(service, earlier));
+        service.map_or_else(|| (*earlier.spec).clone(), |service| spec_after(service, earlier))
+    }
+
     /// An instance on this node that did not become ready in time, and the revision to roll its service back to.
     pub(crate) fn failed_update(&self, name: &ServiceName) -> Option<(Late, Rev)> {
         let service = self.services.get(name).filter(|service| service.wants_instances());

@@ -627,6 +627,8 @@ mod tests {
         };
         a.deploy(&on(&format!("{first}, {second}"))).unwrap();
         assert_eq!(settle(&mut a, &mut b), [1, 1]);
+        let two_replicas = DB.replace("tag: v1", "tag: v1, replicas: 2");
+        assert_eq!(a.deploy(&two_replicas).unwrap_err().code, RefusalCode::Conflict);
         a.deploy(DB).unwrap();
         settle(&mut a, &mut b);
         let is_on_first = a.engine.view().instances.iter().any(|one| one.wanted && one.node.as_str() == "n1");
@@ -646,6 +648,22 @@ mod tests {
     }
 
     #[test]
+    fn a_rollback_does_not_return_to_a_node_with_older_data() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        for nodes in ["{name: n1}", "{name: n1}, {name: n2}", "{name: n2}"] {
+            a.deploy(&DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]"))).unwrap();
+            exchange(&mut a, &mut b);
+            obey(&mut a, &mut disks[0]);
+            obey(&mut b, &mut disks[1]);
+            exchange(&mut a, &mut b);
+        }
+        let refused = a.request(Request::RollBack { service: db(), revision: Some(1) });
+        assert_eq!(refused.unwrap_err().code, RefusalCode::Conflict);
+    }
+
+    #[test]
     fn naming_nodes_parts_no_replica_from_its_data() {
         let (mut a, mut b) = two_nodes();
         a.deploy(&DB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
@@ -660,6 +678,7 @@ mod tests {
             format!("{{name: {second}}}"),
             format!("{{name: {first}, replicas: 2}}"),
             format!("{{name: {first}}}, {{name: {second}}}"),
+            "{name: all}".to_owned(),
         ] {
             assert_eq!(on(nodes).unwrap_err().code, RefusalCode::Conflict);
         }

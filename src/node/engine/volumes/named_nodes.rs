@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::feature::Feature;
-use narun_core::ids::NodeKey;
+use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_spec::{NamedPlace, Place, Placement, ServiceSpec};
 
@@ -18,19 +18,27 @@ struct Position {
     node: NodeKey,
 }
 
+fn positions(node: NodeKey, replicas: u32) -> impl Iterator<Item = Position> {
+    (0..replicas).map(move |index| Position { index, node })
+}
+
 impl ClusterState {
-    /// Rejects a deploy that would silently leave data behind.
+    /// Rejects a deploy or a rollback that would silently leave data behind.
     pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if !spec.has_volumes() {
             return Ok(());
         }
         self.all_know("volumes", Feature::Volumes)?;
-        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
-            return Ok(());
-        };
+        let Some(service) = self.services.get(&spec.name) else { return Ok(()) };
         let held = self.volumes_of(service).map(|(node, it)| Position { index: it.id.instance.index, node: *node });
         let held: BTreeSet<Position> = held.collect();
-        let (used, wanted) = (self.used_positions(service, &held), self.named_positions(places));
+        let used = self.used_positions(service, &held);
+        let wanted = match &spec.placement {
+            Placement::Named(places) => self.named_positions(places),
+            // A node that has no volumes yet replaces none.
+            Placement::EachNode { replicas } => held.iter().flat_map(|it| positions(it.node, *replicas)).collect(),
+            Placement::Cluster { replicas } => return check_replicas(&spec.name, &used, *replicas),
+        };
         let pairs = || used.difference(&wanted).flat_map(|left| wanted.difference(&used).map(move |new| (left, new)));
         let lacks = |all: &BTreeSet<Position>, node: NodeKey| all.iter().all(|it| it.node != node);
         // If indices count per node, one node can scale down and another up without any data changing its instance.
@@ -39,7 +47,9 @@ impl ClusterState {
             .find(|(left, new)| is_global && left.index == new.index)
             .or_else(|| pairs().find(|(left, new)| lacks(&wanted, left.node) && lacks(&used, new.node)))
             .or_else(|| pairs().find(|(left, new)| is_global && left.node == new.node));
-        parted.map_or(Ok(()), |(left, new)| Err(self.parting_refusal(service, left, new, held.contains(new))))
+        let Some((left, new)) = parted else { return Ok(()) };
+        let which = if held.contains(new) { "older" } else { "empty" };
+        Err(self.parting_refusal(&spec.name, [left, new], which, used.len() == 1))
     }
 
     fn named_positions(&self, places: &[NamedPlace]) -> BTreeSet<Position> {
@@ -47,7 +57,7 @@ impl ClusterState {
             Place::Node(name) => Some((self.nodes.by_name(name)?.key, place.replicas)),
             Place::Local => None,
         });
-        members.flat_map(|(node, replicas)| (0..replicas).map(move |index| Position { index, node })).collect()
+        members.flat_map(|(node, replicas)| positions(node, replicas)).collect()
     }
 
     /// Those of the volumes in `held` that the current revision uses. Earlier revisions may have left others.
@@ -64,22 +74,37 @@ impl ClusterState {
         }
     }
 
-    fn parting_refusal(&self, service: &Service, left: &Position, new: &Position, has_older: bool) -> Refusal {
-        let (name, which) = (&service.name, if has_older { "older" } else { "empty" });
+    /// `is_alone` says that the service uses no other volumes than those in `left`.
+    fn parting_refusal(&self, name: &ServiceName, [left, new]: [&Position; 2], which: &str, is_alone: bool) -> Refusal {
         let (instance, from, to) = (format!("{name}-{}", left.index), self.shown(&left.node), self.shown(&new.node));
-        let deletion = format!("`narun volume delete {instance} --node {from}` deletes them");
+        let deletion =
+            format!("`narun volume delete {instance} --node {from}` deletes them while the service is stopped");
         if left.node == new.node {
             let text =
                 format!("`{instance}` has volumes on `{from}`, where `{name}-{}` would use {which} ones", new.index);
-            let hint = format!(
-                "each node in `nodes` counts its instances from 0; `replicas` keeps the volumes in use; {deletion}"
-            );
-            return Refusal::conflict(text).hint(hint);
+            return Refusal::conflict(text).hint(format!(
+                "each node in `nodes` counts its instances from 0; `replicas` instead of `nodes` keeps the volumes in \
+                 use; {deletion}"
+            ));
         }
         let text = format!("`{instance}` has volumes on `{from}`, and would start with {which} ones on `{to}`");
-        Refusal::conflict(text).hint(format!(
-            "name `{from}` in `nodes` to leave them there; `narun volume move {instance} --from {from} --node {to}` \
-             moves them; {deletion}"
-        ))
+        let stay = if is_alone { format!("name `{from}` in `nodes` to leave them there; ") } else { String::new() };
+        Refusal::conflict(text)
+            .hint(format!("{stay}`narun volume move {instance} --from {from} --node {to}` moves them; {deletion}"))
     }
+}
+
+/// Refuses to replace the instances that several nodes have under one index with instances that have no data.
+fn check_replicas(name: &ServiceName, used: &BTreeSet<Position>, replicas: u32) -> Result<(), Refusal> {
+    let copies = |index: u32| used.iter().filter(|it| it.index == index).count();
+    let Some((shared, new)) = (0..replicas).find(|it| copies(*it) > 1).zip((0..replicas).find(|it| copies(*it) == 0))
+    else {
+        return Ok(());
+    };
+    let text =
+        format!("several nodes have volumes of `{name}-{shared}`, and `{name}-{new}` would start with empty ones");
+    Err(Refusal::conflict(text).hint(format!(
+        "keep `nodes`, or stop the service and delete all copies but one with `narun volume delete {name}-{shared} \
+         --node NODE`"
+    )))
 }
