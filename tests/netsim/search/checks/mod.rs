@@ -102,7 +102,7 @@ impl Scene<'_> {
         self.problems.iter().any(|it| is_about(&it.subject) || Some(it.subject.as_str()) == app)
     }
 
-    /// Whether `status` reports a service whose instance is held by a drain or a missing volume. Only a user ends those.
+    /// Whether `status` reports a service whose instance is held by a drain or a missing volume, until a user acts.
     fn is_held(&self, service: &ServiceName) -> bool {
         let drained = Some(Withheld::Drained.to_string());
         self.view.instances_of(service).iter().any(|one| {
