@@ -30,6 +30,7 @@ use crate::files::Files;
 use crate::input::HostState;
 use crate::instances::Instances;
 use crate::instances::drain::NodeDrain;
+use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
 use crate::readmodel::ReadModel;
 use crate::runs::Runs;
@@ -97,6 +98,8 @@ pub(crate) struct ClusterState {
     // The roster, and the tables that are derived from it or from both.
     pub(crate) roster: Roster,
     pub(crate) reports: Reports,
+    /// The last start of each service that this process has seen work.
+    pub(crate) healthy_starts: BTreeMap<ServiceName, Predecessor>,
     pub(crate) nodes: Nodes,
     pub(crate) peers: Vec<Arc<Peer>>,
     pub(crate) snapshots: SnapshotTable,

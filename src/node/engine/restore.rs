@@ -215,6 +215,7 @@ impl Engine {
             proxy: Default::default(),
             departures: Default::default(),
             pre_deploys: Default::default(),
+            healthy_starts: Default::default(),
             read_model: ReadModel::new(Arc::new(view_of_me)),
             config,
         };

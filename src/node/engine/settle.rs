@@ -305,6 +305,7 @@ impl Engine {
                 let round = rounds.entry(name.clone()).or_default();
                 *round += 1;
                 assert!(*round <= ROUNDS_MAX, "settling `{name}` does not end");
+                self.cluster.remember_healthy_start(name);
                 self.settle_leases(name);
                 self.settle_assignments(name);
             }

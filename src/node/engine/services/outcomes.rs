@@ -3,10 +3,12 @@
 //! Nodes report only the current run of each instance and the one before it. Whichever node writes a revision therefore
 //! stores in it what the reports show ([`Observed`](narun_crdt::revision::Observed)). A revision's health follows from
 //! these records together with the current reports. The records need no write of their own, and older versions ignore
-//! them.
+//! them. An instance that is withheld, as in a drain or a move, has no report, so each node also remembers the last start
+//! that it has seen work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use narun_core::ids::ServiceName;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Outcome;
 use narun_crdt::roster::{InstanceReport, State};
@@ -146,9 +148,28 @@ impl ClusterState {
         running.chain(before.into_iter().filter_map(|start| service.revision_of(start))).map(|rev| rev.id).collect()
     }
 
+    /// Remembers a start of the current revision that has worked, for as long as no report contradicts it.
+    pub(crate) fn remember_healthy_start(&mut self, name: &ServiceName) {
+        let Some(service) = self.services.get(name) else {
+            self.healthy_starts.remove(name);
+            return;
+        };
+        let reported = || self.reports.reports(name).flat_map(|(_, report)| &report.instances);
+        let current = || reported().filter(|one| one.launch_hash == service.current.launch_hash);
+        if let Some(start) = current().filter_map(Predecessor::of).max_by_key(|start| start.revision) {
+            self.healthy_starts.insert(name.clone(), start);
+        } else if current().any(|one| one.is_unstable) {
+            self.healthy_starts.remove(name);
+        }
+    }
+
     /// The outcomes to record in the revision that replaces the current one.
     pub(crate) fn new_outcomes(&self, service: &Service) -> Vec<Outcome> {
         let (recorded, mut outcomes) = (Outcomes::recorded(service), self.outcomes(service));
+        let remembered = self.healthy_starts.get(&service.name).and_then(|start| service.revision_of(*start));
+        if let Some(rev) = remembered.filter(|rev| rev.launch_hash == service.current.launch_hash) {
+            outcomes.entry(rev.id).was_healthy = true;
+        }
         if service.wants_instances() {
             outcomes.entry(service.current.id).was_complete = self.is_complete(service);
         }
@@ -225,7 +246,6 @@ pub(crate) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use narun_core::ids::ServiceName;
     use narun_core::plan::{Ended, ProcessEvent};
     use narun_core::refusal::RefusalCode;
 
@@ -316,6 +336,20 @@ mod tests {
         let mut node = Node::start(1, None, node.stored.clone(), 100_000);
         assert_eq!(health(&node), [Healthy, NeverHealthy, NeverHealthy, Pending].map(Some));
         assert_eq!(rolled_back(&mut node).unwrap(), "good");
+    }
+
+    #[test]
+    fn a_revision_stays_healthy_if_it_is_replaced_while_its_instance_is_withheld() {
+        let mut node = Node::founder();
+        good(&mut node, "older");
+        good(&mut node, "drained");
+        node.request(Request::DrainNode { node: "n1".parse().unwrap() }).unwrap();
+        node.obey();
+        node.wait(READY);
+        assert!(node.engine.view().instances.iter().all(|one| one.run.is_none()));
+        bad(&mut node, "bad");
+        assert_eq!(health(&node), [Healthy, Healthy, Pending].map(Some));
+        assert_eq!(rolled_back(&mut node).unwrap(), "drained");
     }
 
     #[test]
