@@ -41,17 +41,14 @@ impl Editor<'_> {
     pub(crate) fn deploy(&mut self, id: u64, mut deploy: Deploy, out: &mut Out) -> Result<Option<Response>, Refusal> {
         let CheckedDeploy { draft, is_same, .. } = self.cluster().checked_deploy(&mut deploy)?;
         let Deploy { spec, acks, acks_timeout, files, .. } = deploy;
-        let same = self.cluster().services.get(&spec.name).filter(|_| is_same);
-        // Users redeploy an unchanged service after fixing the cause of its failure.
-        let retry = same.filter(|same| self.cluster().is_stuck(same)).map(unused_generation);
-        let same = same.filter(|_| retry.is_none()).map(unchanged);
+        let is_unchanged = |known: &&Service| is_same && draft.generation == generation(known);
+        let same = self.cluster().services.get(&spec.name).filter(is_unchanged).map(unchanged);
         for file in files {
             self.put_file(file, out)?;
         }
         if same.is_some() {
             return Ok(same);
         }
-        let draft = Draft { generation: retry.unwrap_or(draft.generation), ..draft };
         let response = if acks > 1 {
             self.revise_and_reply_when_stored(&spec, draft, id, (acks, acks_timeout), out);
             None
@@ -136,7 +133,11 @@ impl ClusterState {
         let is_alike = |rev: &Rev| {
             same_images(&rev.revision.images, images) && same_files(&rev.files, &files) && !spec.replaces(&rev.spec)
         };
-        let retried = known.filter(|known| !is_alike(&known.current) && self.was_tried_in_vain(known, is_alike));
+        // Users deploy the same again after fixing the cause of its failure.
+        let retried = known.filter(|known| match is_same {
+            true => self.is_stuck(known),
+            false => !is_alike(&known.current) && self.was_tried_in_vain(known, is_alike),
+        });
         let draft = Draft {
             stopped: *stopped,
             generation: retried.map(unused_generation).or(known.map(generation)).unwrap_or_default(),

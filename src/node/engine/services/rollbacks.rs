@@ -20,7 +20,7 @@ use crate::instances::Late;
 use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::services::draft::{Draft, reloads, unchanged};
+use crate::services::draft::{Draft, reloads, unchanged, unused_generation};
 use crate::services::requests::{PAUSE, RESUME};
 use crate::view::{RevisionHealth, RevisionStatus};
 
@@ -68,11 +68,12 @@ impl Editor<'_> {
         let revision = &earlier.revision;
         let there = self.cluster().services.get(&earlier.spec.name);
         let stopped = there.is_some_and(|service| service.current.revision.stopped);
+        let retried = there.filter(|service| self.cluster().was_tried_in_vain(service, |rev| rev.id == earlier.id));
         let draft = Draft {
             images: revision.images.clone(),
             stopped,
-            // The same generation lets instances of that revision keep running.
-            generation: revision.generation,
+            // The same generation lets the instances of a healthy revision keep running.
+            generation: retried.map_or(revision.generation, unused_generation),
             reloads: there.map_or(0, reloads),
             cause: ROLLBACK,
             keep_data: false,

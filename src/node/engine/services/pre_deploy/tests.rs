@@ -200,6 +200,18 @@ fn a_failed_command_runs_again_if_it_is_deployed_after_a_rollback() {
 }
 
 #[test]
+fn a_failed_command_runs_again_in_a_rollback_to_its_revision() {
+    let mut cluster = SoloCluster::with(&version("v1"));
+    let run = settled(&mut cluster)[0].1;
+    cluster.end(run, 1);
+    assert_eq!(commands(&mut cluster), [""; 0]);
+    cluster.node.deploy(&version("v2")).unwrap();
+    assert_eq!(commands(&mut cluster), ["v2"]);
+    cluster.node.request(UserRequest::RollBack { service: name("web"), revision: Some(1) }).unwrap();
+    assert_eq!(commands(&mut cluster), ["v1"]);
+}
+
+#[test]
 fn a_rollback_runs_the_command_of_a_revision_that_only_shares_its_number_with_a_healthy_one() {
     let version = |tag: &str| format!("{{name: web, tag: {tag}, nodes: [{{name: n1}}], preDeploy: [migrate, {tag}]}}");
     let (here, mut cut_off) = two_nodes();
