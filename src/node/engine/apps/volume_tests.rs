@@ -11,7 +11,7 @@ use super::Up;
 use super::tests::{request, roll_back, up};
 use crate::effect::{Effect, VolumeChange};
 use crate::input::{Departing, FilesEvent, Input, Request, WhichVolumes};
-use crate::solo_cluster::name;
+use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
 use crate::view::VolumeState;
 
@@ -357,6 +357,32 @@ fn the_shared_volume_of_a_deleted_app_stays_until_its_programs_have_exited() {
     // Their grace period ends.
     hosts.run();
     assert!(!has_old(&hosts));
+}
+
+#[test]
+fn the_shared_volume_of_a_deleted_app_stays_until_its_scheduled_run_has_exited() {
+    let app = "sharedVolumes: {uploads: {}}, services: {
+        sweep: {cronSchedule: '* * * * *', sharedVolumes: [{name: uploads, path: uploads}]}}";
+    let mut cluster = SoloCluster::new(Node::founder());
+    up(&mut cluster.node, request("v1", app)).unwrap();
+    cluster.wait(Duration::from_secs(70));
+    let plan = cluster.launched.pop().unwrap();
+    cluster.node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: None }).unwrap();
+    up(&mut cluster.node, Up { allows_empty_volumes: true, ..request("v1", app) }).unwrap();
+    let is_used = |cluster: &SoloCluster| cluster.node.engine.cluster.is_volume_used_here(&plan.volumes[0].id);
+    assert!(is_used(&cluster));
+    cluster.end(plan.run, 0);
+    cluster.wait(Duration::from_secs(1));
+    assert!(!is_used(&cluster));
+}
+
+#[test]
+fn a_rollback_does_not_return_a_part_to_a_node_with_older_data() {
+    let mut hosts = Hosts::new();
+    for nodes in ["{name: n1}", "{name: n1}, {name: n2}", "{name: n2}"] {
+        hosts.up(&database("db", &format!("nodes: [{nodes}],"), "data")).unwrap();
+    }
+    assert_eq!(roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap_err().code, RefusalCode::Conflict);
 }
 
 #[test]

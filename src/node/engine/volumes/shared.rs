@@ -113,7 +113,7 @@ impl ClusterState {
     }
 
     /// Like [`Self::is_used_here`], but other shared volumes of the same owner do not count.
-    pub(super) fn is_volume_used_here(&self, id: &VolumeId) -> bool {
+    pub(crate) fn is_volume_used_here(&self, id: &VolumeId) -> bool {
         let is_orphan =
             self.services.get(&id.instance.service).is_some_and(|it| it.current.revision.origin != id.origin);
         let others = self.renames.other_ids(id);
@@ -121,10 +121,11 @@ impl ClusterState {
         self.is_mounted_here(&id.instance, counts) || (is_orphan && self.has_deleted_sharer(&id.instance.service))
     }
 
-    /// Whether this node still has an instance of a sharer that was deleted, and has been created again since.
+    /// Whether this node still has a process of a sharer that was deleted, and has been created again since.
     fn has_deleted_sharer(&self, owner: &ServiceName) -> bool {
         self.parts_beside(owner).filter_map(|name| self.services.get(name)).any(|part| {
-            let mut revisions = self.revisions_here(part);
+            let attempted = self.attempted().filter(|rev| rev.spec.name == part.name);
+            let mut revisions = self.revisions_here(part).chain(attempted);
             revisions.any(|rev| rev.spec.shares_volumes() && rev.revision.origin != part.current.revision.origin)
         })
     }
