@@ -234,6 +234,8 @@ web-1 on n1: is in backoff until 2026-11-21T10:31:00Z, after 5 restarts: cannot 
             let text = told("web-1", vec![one], nodes());
             assert!(text.contains(words), "`{words}` is not in: {text}");
         }
+        let moved = told("web-1", vec![failing("stopped", "its volumes have moved to `n2`")], nodes());
+        assert!(!moved.contains("node info"), "{moved}");
         let weakened = Instance {
             enforced: Enforced { landlock_abi: Some(2), missing: vec!["TCP rules need version 4".into()] },
             ..instance("web-1", "n1", true)

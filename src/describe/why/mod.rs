@@ -259,8 +259,11 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
         InstanceState::Stopped => {
-            let hint = format!("`narun node info {node}` shows the node's labels, and whether it is drained");
-            (false, because(&format!("must not run on node {node} for now")), Some(hint))
+            // The instance has a problem of its own only if its node is the cause.
+            let problem = known.problems(&InstanceSubject { instance: name, node }.to_string(), "instance").pop();
+            let hint =
+                problem.map(|_| format!("`narun node info {node}` shows the node's labels, and whether it is drained"));
+            (false, because(&format!("must not run on node {node} for now")), hint)
         }
         // A state added by a later version.
         other => (false, because(&format!("is {other}")), None),
