@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{Deploy, ImageRef, Revision};
-use narun_spec::{Change, ServiceSpec};
+use narun_spec::{Change, Placement, ServiceSpec};
 
 use crate::console::words;
 
@@ -14,6 +14,8 @@ pub(crate) struct Plan {
     pub(crate) changes: Vec<Change>,
     /// Whether running instances would be replaced.
     pub(crate) replaces: bool,
+    /// Whether the new placement can leave out a running instance.
+    may_stop: bool,
     is_new: bool,
     /// How many instances are replaced at once.
     at_once: u32,
@@ -35,7 +37,7 @@ impl Plan {
         let before = current.and_then(|current| Some((current, ServiceSpec::from_yaml(&current.spec).ok()?)));
         let at_once = spec.updates.max_unavailable;
         let Some((current, before)) = before else {
-            return Self { changes: Vec::new(), replaces: false, is_new: true, at_once };
+            return Self { changes: Vec::new(), replaces: false, may_stop: false, is_new: true, at_once };
         };
         let mut changes = spec.changes_since(&before);
         let binaries: Vec<Change> =
@@ -47,7 +49,8 @@ impl Plan {
         if has_other_files {
             changes.push(Change { field: "files".to_owned(), before: None, after: Some(json!("new content")) });
         }
-        Self { changes, replaces: replaces || has_other_files, is_new: false, at_once }
+        let may_stop = !current.stopped && !includes(&spec.placement, &before.placement);
+        Self { changes, replaces: replaces || has_other_files, may_stop, is_new: false, at_once }
     }
 
     pub(crate) fn text(&self) -> String {
@@ -67,8 +70,21 @@ impl Plan {
                 (true, ..) => "  nothing would change\n".to_owned(),
                 (_, true, 1) => "  running instances would be replaced, one at a time\n".to_owned(),
                 (_, true, count) => format!("  running instances would be replaced, {count} at a time\n"),
+                _ if self.may_stop => "  instances that the new placement leaves out would stop\n".to_owned(),
                 (_, false, _) => "  running instances would not be replaced\n".to_owned(),
             }
+    }
+}
+
+/// Whether a placement has all the instances of an earlier one.
+fn includes(after: &Placement, before: &Placement) -> bool {
+    match (after, before) {
+        (Placement::Cluster { replicas: after }, Placement::Cluster { replicas: before })
+        | (Placement::EachNode { replicas: after }, Placement::EachNode { replicas: before }) => after >= before,
+        (Placement::Named(after), Placement::Named(before)) => {
+            before.iter().all(|old| after.iter().any(|new| new.node == old.node && new.replicas >= old.replicas))
+        }
+        _ => false,
     }
 }
 
@@ -140,12 +156,13 @@ mod tests {
             plan("{name: web, tag: v1, replicas: 3}", "ab", true),
             "  replicas: 1 -> 3\n  running instances would not be replaced\n"
         );
+        assert!(plan("{name: web, tag: v1, nodes: [{name: n2}]}", "ab", true).ends_with("would stop\n"));
         assert_eq!(
             plan("{name: web, tag: v2}", "cd", true),
             "  tag: v1 -> v2\n  binary[linux/amd64]: blake3:ababababab -> blake3:cdcdcdcdcd\n  \
              running instances would be replaced, one at a time\n"
         );
-        let new = Plan { changes: Vec::new(), replaces: false, is_new: true, at_once: 1 };
+        let new = Plan { changes: Vec::new(), replaces: false, may_stop: false, is_new: true, at_once: 1 };
         assert_eq!(new.text(), "  the service is new\n");
     }
 }
