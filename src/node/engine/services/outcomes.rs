@@ -3,8 +3,8 @@
 //! Nodes report only the current run of each instance and the one before it. Whichever node writes a revision therefore
 //! stores in it what the reports show ([`Observed`](narun_crdt::revision::Observed)). A revision's health follows from
 //! these records together with the current reports. The records need no write of their own, and older versions ignore
-//! them. An instance that is withheld, as in a drain or a move, has no report, so each node also remembers the last start
-//! that it has seen work.
+//! them. An instance that is withheld, as in a drain or a move, has no report, so each node also remembers the last
+//! start that it has seen work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
