@@ -2,7 +2,8 @@
 //!
 //! Startup order: lock the data directory, read the identity, open the database, bind the port, send the join request
 //! (when joining), persist the new boot counter, restore the engine, and connect to the keeper. Then the loop runs and
-//! the listeners start serving. A failure before the loop runs leaves everything unchanged.
+//! the listeners start serving; after a join, they first wait for the catalog. A failure before the loop runs leaves
+//! everything unchanged.
 //!
 //! `prepare` acquires what a node needs before it belongs to a cluster. `run` then calls `open`, `serve` and
 //! `wind_down`.

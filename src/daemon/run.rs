@@ -98,6 +98,8 @@ pub(crate) async fn run(
     let Started { mut running, host, exchange, shell, proxy } =
         open::start_engine(cx, &parts, core, &vault, options.log).await?;
 
+    running.node.when(|view| (!view.awaits_catalog).then_some(())).await;
+
     let http = listeners.https.as_ref().and_then(|https| https.listener.local_addr().ok());
     let host = host.with_certificate(listeners.https.as_ref().map(|https| https.tls.problems()));
     let (stop, stop_asked) = StopSender::new();

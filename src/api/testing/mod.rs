@@ -461,6 +461,7 @@ pub fn view() -> View {
         snapshots: Arc::default(),
         is_ledger_upgraded: true,
         awaits_upgrade: false,
+        awaits_catalog: false,
         files: Arc::default(),
         secrets: Arc::default(),
         volumes: Arc::default(),

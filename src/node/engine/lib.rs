@@ -167,6 +167,9 @@ pub struct Engine {
     /// Until this time, nothing is started unless a member has been reached. `None` once one has, or the time has
     /// passed.
     hears_first: Option<Mono>,
+    /// Until this time, a node that has just joined waits for the catalog before it serves clients. They would take
+    /// every name for unused, and `narun up` would replace an app's secrets. `None` once the wait is over.
+    awaits_catalog: Option<Mono>,
     /// Each member's availability and boot counter when services were last settled for all members.
     availabilities: Vec<(NodeKey, Availability, u64)>,
     /// The members' addresses when this node joined.
@@ -314,6 +317,7 @@ impl Engine {
             self.cluster.pre_deploys.next_deadline(),
             self.cluster.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.hears_first,
+            self.awaits_catalog,
             self.cluster.programs.next_deadline(),
             self.acks.next_deadline(),
             Some(self.housekeeping.next_deadline()),

@@ -73,6 +73,7 @@ impl ReadModel {
             former: keep(&old.former, new.former),
             is_ledger_upgraded: new.is_ledger_upgraded,
             awaits_upgrade: new.awaits_upgrade,
+            awaits_catalog: new.awaits_catalog,
             overlooked: new.overlooked,
         };
         let same = Arc::ptr_eq(&old.nodes, &view.nodes)
@@ -99,6 +100,7 @@ impl ReadModel {
             && Arc::ptr_eq(&old.problems, &view.problems)
             && Arc::ptr_eq(&old.former, &view.former)
             && (old.is_ledger_upgraded, old.awaits_upgrade) == (view.is_ledger_upgraded, view.awaits_upgrade)
+            && old.awaits_catalog == view.awaits_catalog
             && old.overlooked == view.overlooked;
         if !same {
             self.view = Arc::new(view);
@@ -196,6 +198,7 @@ impl Engine {
             view.departed = Arc::new(self.cluster.departed());
             view.is_ledger_upgraded = self.cluster.runs.runner().is_upgraded();
             view.awaits_upgrade = self.cluster.awaits_upgrade();
+            view.awaits_catalog = self.awaits_catalog.is_some();
             view.services = self.cluster.service_rows(&view.services);
         } else {
             self.cluster.renew_rows(&mut view.services, &rows);

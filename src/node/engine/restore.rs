@@ -23,13 +23,13 @@ use crate::blobs::copies::Copies;
 use crate::blobs::demand::Demand;
 use crate::catalog::acks::Acks;
 use crate::catalog::housekeeping::Housekeeping;
-use crate::cluster::Nodes;
 use crate::cluster::absence::Absence;
 use crate::cluster::addresses::ReachedAddresses;
 use crate::cluster::node_settings::NodeSettingsTable;
 use crate::cluster::reports::Reports;
 use crate::cluster::tickets::Tickets;
 use crate::cluster::trust::{GONE, TrustState, gone_row};
+use crate::cluster::{BOOT_GRACE, Nodes};
 use crate::components::Components;
 use crate::effect::{Change, Table};
 use crate::files::Files;
@@ -162,6 +162,7 @@ impl Engine {
         let membership = Membership::new(me, boot, rng.random());
         let view_of_me =
             Me { key: me, name: Some(config.name.clone()), cluster: config.founding.cluster(), boot: starts };
+        let has_just_joined = config.welcome.is_some() && starts == 1;
         let welcomed = config.welcome.iter().flat_map(|welcome| &welcome.members);
         let welcomed = welcomed.map(|peer| (peer.key, peer.addresses.clone())).collect();
         let cluster = ClusterState {
@@ -229,6 +230,7 @@ impl Engine {
             dissemination: Dissemination::new(me),
             rounds: Rounds::new(now.mono),
             hears_first: Some(now.mono + HEARS_FIRST),
+            awaits_catalog: has_just_joined.then(|| now.mono + BOOT_GRACE),
             availabilities: Vec::new(),
             welcomed,
             reached_addresses: ReachedAddresses::default(),

@@ -277,6 +277,9 @@ impl Engine {
         if !self.cluster.caught_up && !self.cluster.nodes.may_hear_more(now) {
             self.catch_up();
         }
+        if self.awaits_catalog.is_some_and(|until| now >= until) {
+            self.end_wait_for_catalog();
+        }
         if self.hears_first.is_some_and(|until| now >= until || self.cluster.nodes.is_heard()) {
             self.hears_first = None;
             self.dirty.services.extend(self.cluster.services.iter().map(|service| service.name.clone()));

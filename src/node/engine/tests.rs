@@ -482,6 +482,13 @@ fn take_messages(node: &mut Node, to: NodeKey) -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn two_nodes() -> (Node, Node) {
+    let (mut a, mut b) = unconnected_nodes();
+    connect(&mut a, &mut b);
+    (a, b)
+}
+
+/// A founder, and a node that it has just admitted.
+fn unconnected_nodes() -> (Node, Node) {
     let mut a = Node::founder();
     let request = Request::CreateTicket { ttl: Duration::from_secs(60), uses: 1, role: Role::MEMBER, secret: [5; 32] };
     let Ok(Response::Ticket(ticket)) = a.request(request) else { panic!("no ticket") };
@@ -500,9 +507,7 @@ pub(crate) fn two_nodes() -> (Node, Node) {
     let refusal = a.request(Request::Admit(third)).unwrap_err();
     assert!(refusal.message.contains("used up"), "{refusal:?}");
 
-    let mut b = Node::start(2, Some(*welcome), Stored::new(), 0);
-    connect(&mut a, &mut b);
-    (a, b)
+    (a, Node::start(2, Some(*welcome), Stored::new(), 0))
 }
 
 /// Connects two nodes and delivers their messages.
@@ -511,6 +516,24 @@ pub(crate) fn connect(a: &mut Node, b: &mut Node) {
     a.input(Input::Network(NetworkEvent::Connected(two)));
     b.input(Input::Network(NetworkEvent::Connected(one)));
     exchange(a, b);
+}
+
+#[test]
+fn a_joined_node_serves_once_it_has_the_catalog_or_has_waited_in_vain() {
+    for has_service in [false, true] {
+        let (mut a, mut b) = unconnected_nodes();
+        if has_service {
+            a.deploy("{name: web, tag: v1}").unwrap();
+        }
+        b.wait(Duration::from_secs(1));
+        assert!(b.engine.view().awaits_catalog && !a.engine.view().awaits_catalog);
+        connect(&mut a, &mut b);
+        assert!(!b.engine.view().awaits_catalog);
+        assert_eq!(b.engine.view().services.len(), usize::from(has_service));
+    }
+    let (_, mut b) = unconnected_nodes();
+    b.wait(crate::cluster::BOOT_GRACE);
+    assert!(!b.engine.view().awaits_catalog);
 }
 
 #[test]

@@ -80,6 +80,8 @@ pub struct View {
     pub is_ledger_upgraded: bool,
     /// Whether the ledger is about to be upgraded, or this node is about to learn that it is.
     pub awaits_upgrade: bool,
+    /// Whether this node has just joined, and must not serve clients before it has received the catalog.
+    pub awaits_catalog: bool,
     /// How often a full settle found work that the dirty flags had missed. Anything but zero is a bug.
     pub overlooked: u64,
 }

@@ -113,7 +113,8 @@ impl Story {
                 user.into_iter().for_each(|user| self.operate(operation, step.number, user));
             }
             Action::Operate(operation) => {
-                let up: Vec<usize> = self.members().into_iter().filter(|host| self.world.runs(*host)).collect();
+                let serves = |host: &usize| self.world.runs(*host) && !self.world.view(*host).awaits_catalog;
+                let up: Vec<usize> = self.members().into_iter().filter(serves).collect();
                 // Users have a habitual node.
                 let host = if own.random_bool(0.3) { up.first() } else { up.choose(&mut own) };
                 let Some(mut user) = host.and_then(|host| self.user(*host, stream)) else { return };

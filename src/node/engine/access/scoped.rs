@@ -41,6 +41,7 @@ impl View {
             settings: _,
             is_ledger_upgraded: _,
             awaits_upgrade: _,
+            awaits_catalog: _,
             overlooked: _,
         } = self;
         let grant = &apps.widened(grant);

@@ -131,6 +131,9 @@ impl Engine {
                 if roster == self.cluster.roster.tree().root() {
                     self.catch_up();
                 }
+                if catalog == self.cluster.catalog.tree().root() {
+                    self.end_wait_for_catalog();
+                }
                 self.components.handover.compare_for_departure(&self.cluster, from, catalog, out);
                 // If the peer's link is up but this node's is not yet, a response would be lost.
                 let is_unlinked = self.membership.peers().is_none() && !self.cluster.nodes.connected().contains(&from);
@@ -231,10 +234,18 @@ impl Engine {
             }
         }
         if more {
-            out.send(from, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
-        } else if !records.is_empty() {
+            return out.send(from, &sync::roots(&self.cluster.catalog, &self.cluster.roster));
+        }
+        if !documents.is_empty() {
+            self.end_wait_for_catalog();
+        }
+        if !records.is_empty() {
             self.catch_up();
         }
+    }
+
+    pub(crate) fn end_wait_for_catalog(&mut self) {
+        self.dirty.view |= self.awaits_catalog.take().is_some();
     }
 
     /// Marks this node as having caught up with what the others reported while it was down.
