@@ -29,3 +29,16 @@ fn a_keeper_that_hangs_is_reported_and_replaced() {
     assert_eq!(node.ok(&["job", "run", "--", "/bin/echo", "again"]), "again\n");
     eventually("no problem", || (node.run(&["status", "--check"]).code == 0).then_some(()));
 }
+
+#[test]
+fn a_node_replaces_a_keeper_that_hangs_when_the_node_starts() {
+    let mut cluster = Cluster::start(1);
+    cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);
+    let node = &mut cluster[0];
+    let (keeper, program) = (node.keeper_pid().unwrap(), node.running("web", 1)[0].pid());
+    hang(keeper);
+    node.crash();
+    node.start();
+    assert!(!lives(keeper) && !lives(program));
+    eventually("a new instance", || node.instances("web").iter().find(|it| it.runs() && it.pid() != program).map(drop));
+}

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use narun_core::backoff::doubled;
 use narun_core::plan::Kept;
 use narun_sys::cause::why;
 
+use super::watchdog::{CHECK_EVERY, Watchdog};
 use crate::keeper::KeeperError;
 use crate::keeper::dir::{KEEPERS_MAX, KeeperDir};
 use crate::keeper::log::{self, LOG_LEN_MAX};
@@ -26,7 +28,7 @@ use crate::open_files;
 /// How long a keeper may take to start responding. It must first clean up after its predecessor.
 const START_WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// The handshake timeout for a running keeper, which blocks only on its disk.
+/// The handshake timeout for a keeper that cannot be watched, such as one in another PID namespace.
 const HELLO_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The interval between connection attempts while a keeper starts.
@@ -133,12 +135,19 @@ impl Place {
         }
     }
 
-    /// Connects to the keeper, if one is running. Waits for a keeper that is starting or exiting.
+    /// Connects to the keeper, if one is running. Waits for a keeper that is starting or exiting, and kills one that
+    /// hangs.
     pub(super) async fn find(&self) -> Result<Option<Connected>, ClientError> {
         self.shorten_log();
-        let deadline = Instant::now() + START_WAIT_MAX;
+        let mut deadline = Instant::now() + START_WAIT_MAX;
         loop {
-            let connected = self.connect().await?;
+            let connected = match self.connect().await {
+                Err(ClientError::Silent(_)) => {
+                    deadline = Instant::now() + START_WAIT_MAX;
+                    None
+                }
+                connected => connected?,
+            };
             if connected.is_some() || !self.dir.lives() {
                 return Ok(connected);
             }
@@ -213,17 +222,32 @@ impl Place {
     }
 
     /// Sends a request that the keeper answers with its table, and stores the versions that it reports in `welcome`.
+    /// Fails with [`ClientError::Silent`] if the keeper exits after a long silence; one that hangs is killed.
     async fn request_table(
         &self,
         link: &Link,
         request: &Request,
         welcome: &mut Welcome,
     ) -> Result<Vec<Kept>, ClientError> {
-        let exchange = async {
+        let mut exchange = pin!(async {
             send(link, request).await.map_err(|cause| ClientError::Connect { path: self.socket(), cause })?;
             self.receive_table(link, welcome).await
+        });
+        let Some(mut watchdog) = link.get_ref().peer().and_then(Watchdog::of) else {
+            let late = |_| ClientError::Connect { path: self.socket(), cause: io::ErrorKind::TimedOut.into() };
+            return timeout(HELLO_WAIT_MAX, exchange).await.map_err(late)?;
         };
-        timeout(HELLO_WAIT_MAX, exchange).await.map_err(|_| ClientError::Silent(self.socket()))?
+        let mut was_silent = false;
+        loop {
+            match timeout(CHECK_EVERY, &mut exchange).await {
+                Ok(Err(_)) if was_silent => return Err(ClientError::Silent(self.socket())),
+                Ok(result) => return result,
+                Err(_) => watchdog.check(),
+            };
+            if watchdog.is_silent() && !std::mem::replace(&mut was_silent, true) {
+                tracing::warn!("waiting for the keeper, which does not respond");
+            }
+        }
     }
 
     async fn receive_table(&self, link: &Link, welcome: &mut Welcome) -> Result<Vec<Kept>, ClientError> {
