@@ -106,7 +106,7 @@ fn a_member_is_found_again_where_a_join_found_it() {
 
 #[test]
 fn the_first_response_of_a_new_member_shows_the_catalog() {
-    let mut cluster = Cluster::start(1);
+    let cluster = Cluster::start(1);
     cluster[0].ok(&["secret", "set", "password", "value"]);
     let mut joiner = cluster.host("n2");
     joiner.join(&ticket(&cluster[0], &[]));
