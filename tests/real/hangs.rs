@@ -31,6 +31,18 @@ fn a_keeper_that_hangs_is_reported_and_replaced() {
 }
 
 #[test]
+fn stop_kills_a_keeper_that_hangs_while_the_node_is_down() {
+    let mut cluster = Cluster::start(1);
+    cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);
+    let node = &mut cluster[0];
+    let (keeper, program) = (node.keeper_pid().unwrap(), node.running("web", 1)[0].pid());
+    hang(keeper);
+    node.crash();
+    node.ok(&["stop"]);
+    assert!(!lives(keeper) && !lives(program));
+}
+
+#[test]
 fn a_node_replaces_a_keeper_that_hangs_when_the_node_starts() {
     let mut cluster = Cluster::start(1);
     cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", "--wait", &cluster.sleeper()]);

@@ -1,6 +1,7 @@
 //! `narun stop`: stops this host's instances, keeper and node. Wiring.
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,7 +18,7 @@ use crate::connection::{Connection, node_pid};
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
-use crate::local::node::{end_keeper, keeper_lives};
+use crate::local::node::{end_keepers, keeper_lives};
 
 /// The default timeout: the default drain (30 s) and stop grace period (10 s), plus a margin for a slow disk.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(60);
@@ -95,10 +96,10 @@ async fn left_running(connection: &Connection, within: Duration) -> Result<bool,
     if !connection.selects_data_dir() || !keeper_lives(&dir) {
         return Ok(false);
     }
-    end_keeper(&dir).map_err(Failure::failed)?;
     let begun = Instant::now();
     let (deadline, mut has_told) = (begun + within, false);
-    while keeper_lives(&dir) {
+    let (mut ending, mut is_asked) = (pin!(end_keepers(&dir)), false);
+    while !is_asked || keeper_lives(&dir) {
         tell_if_slow(begun, &mut has_told);
         if Instant::now() >= deadline {
             let waited = words::span(within);
@@ -107,7 +108,10 @@ async fn left_running(connection: &Connection, within: Duration) -> Result<bool,
             ))
             .hint("use --timeout to wait longer"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::select! {
+            asked = &mut ending, if !is_asked => is_asked = asked.map(|()| true).map_err(Failure::failed)?,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
     }
     Ok(true)
 }

@@ -9,7 +9,8 @@ pub(crate) const CLIENT_ONLY: &str = "this build of narun is only a client";
 
 #[cfg(node)]
 mod system {
-    pub(crate) use narun_exec::keeper::{end as end_keeper, lives as keeper_lives};
+    pub(crate) use narun_exec::keeper::client::end_keepers;
+    pub(crate) use narun_exec::keeper::lives as keeper_lives;
     pub(crate) use narun_node::backup::{copy_stopped, ended_membership, restore};
 }
 
@@ -23,7 +24,7 @@ mod system {
         false
     }
 
-    pub(crate) fn end_keeper(_: &Path) -> Result<(), &'static str> {
+    pub(crate) async fn end_keepers(_: &Path) -> Result<(), &'static str> {
         Err(CLIENT_ONLY)
     }
 

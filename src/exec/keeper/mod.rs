@@ -214,7 +214,7 @@ pub fn pids(data_dir: &Path) -> Vec<i32> {
 }
 
 /// Asks all keepers of `data_dir` to stop their instances gracefully and exit.
-pub fn end(data_dir: &Path) -> io::Result<()> {
+fn terminate(data_dir: &Path) -> io::Result<()> {
     for dir in KeeperDir::all(data_dir).iter().filter(|dir| dir.lives()) {
         match nix::sys::signal::kill(Pid::from_raw(dir.pid()?), Signal::SIGTERM) {
             // The keeper has exited in the meantime.

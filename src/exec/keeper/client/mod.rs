@@ -43,6 +43,7 @@ use narun_sys::events::EventSender;
 pub use handover::send_sockets;
 pub use place::ClientError;
 pub use sessions::Beside;
+pub use startup::end_keepers;
 
 use super::message::Request;
 use router::Router;

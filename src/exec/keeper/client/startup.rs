@@ -1,8 +1,8 @@
-//! Finds the keepers of a data directory when its node starts, and starts one of this version if there is none. Shell.
+//! Finds the keepers that have outlived their node, to connect to them or to end them. Shell.
 //!
-//! A new keeper takes the free directory with the lowest number.
+//! If none has this version, a new keeper takes the free directory with the lowest number.
 
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 
 use narun_core::plan::Kept;
@@ -12,8 +12,8 @@ use super::connection::Connection;
 use super::handover;
 use super::place::{ClientError, Place};
 use super::retiring::Retiring;
-use crate::keeper::KeeperError;
 use crate::keeper::dir::{KEEPERS_MAX, KeeperDir};
+use crate::keeper::{KeeperError, terminate};
 
 /// The keepers of a data directory.
 pub(super) struct Keepers {
@@ -21,6 +21,20 @@ pub(super) struct Keepers {
     pub(super) retiring: Vec<Retiring>,
     /// The runs of all keepers.
     pub(super) kept: Vec<Kept>,
+}
+
+/// Asks the keepers of a node that does not run to stop their instances and exit. A keeper that hangs is killed with
+/// its instances, as it would be by its node.
+pub async fn end_keepers(data_dir: &Path) -> Result<(), ClientError> {
+    for dir in KeeperDir::all(data_dir).into_iter().filter(KeeperDir::lives) {
+        // Only starting a keeper needs the program.
+        let place = Place { data_dir: data_dir.to_owned(), dir, exe: PathBuf::new() };
+        // A keeper that refuses the handshake still obeys the signal.
+        if let Ok(None) = place.find().await {
+            place.sweep().await?;
+        }
+    }
+    terminate(data_dir).map_err(|cause| ClientError::Connect { path: data_dir.to_owned(), cause })
 }
 
 pub(super) async fn connect_or_start(data_dir: &Path, exe: &Path, vault: &Arc<Vault>) -> Result<Keepers, ClientError> {
