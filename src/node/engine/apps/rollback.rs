@@ -16,7 +16,7 @@ use narun_spec::{Restart, RunMode, ServiceSpec};
 use super::plan::{PartChange, Plan, Planned};
 use super::{App, AppRev, stamp_of, undone};
 use crate::ClusterState;
-use crate::services::draft::{Draft, reloads};
+use crate::services::draft::{Draft, reloads, unused_generation};
 use crate::services::leftovers::KEPT_FOR;
 use crate::services::rollbacks::ROLLBACK;
 use crate::services::undelete::DELETE;
@@ -228,13 +228,15 @@ impl ClusterState {
             && earlier.launch_hash != current.launch_hash
             && reported.any(|one| one.ready && one.launch_hash == earlier.launch_hash);
         let is_same = content == current.content_hash && !outlives_restart;
-        let draft = Draft {
+        let generation = match is_same {
             // A restart since then is no reason to replace instances.
-            generation: if is_same { current.revision.generation } else { draft.generation },
-            stopped: current.revision.stopped,
-            reloads: reloads(service),
-            ..draft
+            true => current.revision.generation,
+            false if !how.is_automatic && self.was_tried_in_vain(service, |rev| rev.id == earlier.id) => {
+                unused_generation(service)
+            }
+            false => draft.generation,
         };
+        let draft = Draft { generation, stopped: current.revision.stopped, reloads: reloads(service), ..draft };
         let change = if is_same && spec == *current.spec { PartChange::Unchanged } else { PartChange::Changed };
         let mut planned = planned(spec, Some(draft), change, service.wants_instances() && !is_same);
         // Instances that keep running also keep their values, which the next `up` need not roll out again.

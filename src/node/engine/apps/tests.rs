@@ -278,6 +278,21 @@ fn a_failed_pre_deploy_starts_nothing_and_runs_again_with_the_next_up() {
 }
 
 #[test]
+fn a_failed_pre_deploy_runs_again_in_each_rollback_to_its_revision() {
+    let mut cluster = shop();
+    up(&mut cluster.node, request("bad", SHOP)).unwrap();
+    assert_eq!(run(&mut cluster), ["migrate-bad"]);
+    for _ in 0..2 {
+        roll_back(&mut cluster.node, Some(2), &[]).unwrap();
+        assert_eq!(run(&mut cluster), ["migrate-bad"]);
+        cluster.node.request(Request::Restart { service: name("shop-web") }).unwrap();
+        assert_eq!(run(&mut cluster), ["migrate-bad"]);
+        roll_back(&mut cluster.node, Some(1), &[]).unwrap();
+        assert_eq!(run(&mut cluster), [""; 0]);
+    }
+}
+
+#[test]
 fn a_rollout_fails_if_a_part_is_deleted_or_stopped_while_others_wait_for_it() {
     let service = || name("shop-web");
     for removal in [Request::Delete { service: service(), keep_data: false }, Request::Stop { service: service() }] {

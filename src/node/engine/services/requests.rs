@@ -13,7 +13,7 @@ use crate::mutation::Edit;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::Service;
-use crate::services::draft::{Draft, generation, reloads, unchanged};
+use crate::services::draft::{Draft, generation, reloads, unchanged, unused_generation};
 use crate::services::outcomes::is_given_up;
 use crate::services::undelete::DELETE;
 use crate::traffic::settings::forget_maintenance;
@@ -124,7 +124,7 @@ impl Editor<'_> {
         if !service.current.revision.stopped && !paused {
             return Ok(unchanged(service));
         }
-        let generation = generation(service) + u32::from(paused);
+        let generation = if paused { unused_generation(service) } else { generation(service) };
         let (spec, draft) = (service.current.spec.clone(), Draft { generation, ..Draft::like(service, "start") });
         Ok(self.revise(&spec, Draft { stopped: false, ..draft }, out))
     }
@@ -146,7 +146,7 @@ impl Editor<'_> {
 
     pub(crate) fn restart(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let service = self.cluster().running(name)?;
-        let generation = generation(service) + 1;
+        let generation = unused_generation(service);
         let (spec, draft) = (service.current.spec.clone(), Draft { generation, ..Draft::like(service, "restart") });
         Ok(self.revise(&spec, draft, out))
     }
