@@ -351,7 +351,13 @@ impl Engine {
             if reason.is_routine_wait() {
                 continue;
             }
+            let has_volumes =
+                || self.cluster.services.get(&one.service).is_some_and(|it| it.current.spec.uses_volumes());
             let hint = match one.state {
+                InstanceState::Stopped if has_volumes() => {
+                    "it stays with its volumes, which `narun volume move` takes to another node; `narun node info` \
+                     shows the node's labels and whether it is drained"
+                }
                 InstanceState::Stopped => "`narun node info` shows the node's labels and whether it is drained",
                 InstanceState::Finished => "it is not retried until `service start`, `service restart` or a new deploy",
                 _ if matches!(reason, Reason::PreDeployFailed { .. }) => "see `narun logs` for details",

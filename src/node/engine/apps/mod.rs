@@ -11,6 +11,8 @@
 //! - `scope` gives a token the parts of the apps in its scope, and `view` is the read model.
 
 mod holds;
+#[cfg(test)]
+mod placement_tests;
 mod plan;
 mod retiring;
 mod rollback;

@@ -175,7 +175,7 @@ impl Editor<'_> {
         changed.try_for_each(|planned| {
             self.cluster().check_named_nodes(&planned.spec)?;
             self.cluster().check_fields_known(&planned.spec)?;
-            self.cluster().check_volumes(&planned.spec)
+            self.cluster().check_volumes(&planned.spec, self.cluster().origin_for(planned))
         })?;
         self.cluster().volumes_in(&plan).check_places(self.cluster())?;
         self.submit_plan(plan, &request.remove, request.dry_run, out)

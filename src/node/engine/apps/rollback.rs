@@ -221,7 +221,8 @@ impl ClusterState {
             let text = format!("`{name}` is another part by now; the data of that revision is in `{id}`");
             return Err(Refusal::conflict(text).hint(format!("first remove `{name}` from the app with `narun up`")));
         }
-        let (spec, current) = (with_scaling(&earlier, service), &service.current);
+        let (wanted, current) = (with_scaling(&earlier, service), &service.current);
+        let spec = if how.is_automatic { self.placed_with_volumes(wanted.clone()) } else { wanted.clone() };
         // Instances that a failed restart has not replaced keep running.
         let mut reported = self.reports.reports(name).flat_map(|(_, report)| &report.instances);
         let outlives_restart = how.is_automatic
@@ -239,6 +240,9 @@ impl ClusterState {
         let draft = Draft { generation, stopped: current.revision.stopped, reloads: reloads(service), ..draft };
         let change = if is_same && spec == *current.spec { PartChange::Unchanged } else { PartChange::Changed };
         let mut planned = planned(spec, Some(draft), change, service.wants_instances() && !is_same);
+        if planned.spec.placement != wanted.placement {
+            planned.notes.push(format!("`{name}` keeps its nodes, because they have its volumes"));
+        }
         // Instances that keep running also keep their values, which the next `up` need not roll out again.
         let running =
             app.line().find_map(|rev| rev.revision.part(name).filter(|it| Some(it.stamp) == stamp_of(current)));

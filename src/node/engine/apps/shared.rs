@@ -14,6 +14,7 @@ use super::{NewPart, Up};
 use crate::ClusterState;
 use crate::services::eligibility::Work;
 use crate::services::placement::{Drain, score};
+use crate::volumes::placement::moving_hint;
 use crate::volumes::renames::keys;
 
 /// The fields that the specification of an owner may have.
@@ -103,8 +104,7 @@ impl ClusterState {
             let unfit = up.sharers().find(|part| unsuitability(home, part).is_none());
             if let Some(part) = unfit.filter(|_| self.drain_of(&home.key) == Drain::No) {
                 let text = format!("`{}` cannot run on `{}`, which has the shared volumes", part.name, home.name);
-                return Err(Refusal::conflict(text)
-                    .hint(format!("change its requirements, or first run `narun volume move {owner}-0 --node NODE`")));
+                return Err(Refusal::conflict(text).hint(moving_hint(&format!("{owner}-0"))));
             }
             let is_elsewhere = |(node, key): &&(NodeKey, VolumeKey)| *node != home.key && key.service != *owner;
             let Some((_, key)) = holders.iter().find(is_elsewhere) else { return Ok(home.name.clone()) };

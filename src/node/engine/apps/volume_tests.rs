@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{NodeName, VolumeId};
+use narun_core::plan::ProcessEvent;
 use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::Up;
@@ -26,11 +27,15 @@ pub(super) struct Host {
 pub(super) struct Hosts(pub(super) [Host; 2]);
 
 impl Host {
-    /// Carries out the pending effects, and returns what has started with which content.
+    /// Carries out the pending effects, and returns what has started with which content. No port is open.
     fn obey(&mut self) -> Vec<String> {
         let mut started = Vec::new();
         loop {
-            for plan in self.node.obey_keeping(|it| matches!(it, Effect::ListVolumes | Effect::ChangeVolumes(_))) {
+            for run in self.node.take(|it| if let Effect::Probe(probe) = it { Some(probe.name) } else { None }) {
+                self.node.input(Input::Process(ProcessEvent::Checked { run, error: Some("refused".to_owned()) }));
+            }
+            let is_kept = |it: &Effect| matches!(it, Effect::ListVolumes | Effect::ChangeVolumes(_) | Effect::Probe(_));
+            for plan in self.node.obey_keeping(is_kept) {
                 for volume in &plan.volumes {
                     let content = self.disk.entry(volume.id.clone()).or_insert_with(|| volume.id.to_string());
                     let mode = if volume.is_read_only { " read-only" } else { "" };
@@ -85,7 +90,7 @@ impl Hosts {
         started
     }
 
-    fn up(&mut self, fields: &str) -> Result<Vec<String>, Refusal> {
+    pub(super) fn up(&mut self, fields: &str) -> Result<Vec<String>, Refusal> {
         up(&mut self.0[0].node, request("v1", fields))?;
         Ok(self.run())
     }
@@ -103,11 +108,11 @@ impl Hosts {
     }
 }
 
-fn database(key: &str, of_part: &str, volume: &str) -> String {
+pub(super) fn database(key: &str, of_part: &str, volume: &str) -> String {
     format!("services: {{{key}: {{{of_part} volumes: [{{path: data, name: {volume}}}]}}}}")
 }
 
-fn hint(refused: Result<Vec<String>, Refusal>) -> String {
+pub(super) fn hint(refused: Result<Vec<String>, Refusal>) -> String {
     let refusal = refused.unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Conflict);
     refusal.hint.unwrap()
@@ -374,15 +379,6 @@ fn the_shared_volume_of_a_deleted_app_stays_until_its_scheduled_run_has_exited()
     cluster.end(plan.run, 0);
     cluster.wait(Duration::from_secs(1));
     assert!(!is_used(&cluster));
-}
-
-#[test]
-fn a_rollback_does_not_return_a_part_to_a_node_with_older_data() {
-    let mut hosts = Hosts::new();
-    for nodes in ["{name: n1}", "{name: n1}, {name: n2}", "{name: n2}"] {
-        hosts.up(&database("db", &format!("nodes: [{nodes}],"), "data")).unwrap();
-    }
-    assert_eq!(roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap_err().code, RefusalCode::Conflict);
 }
 
 #[test]

@@ -42,11 +42,14 @@ impl ClusterState {
         parts.filter(|name| self.has_kept_data(name))
     }
 
+    /// The origin that a planned part will have.
+    pub(super) fn origin_for(&self, planned: &Planned) -> u32 {
+        planned.draft.as_ref().and_then(|draft| draft.origin).unwrap_or_else(|| self.origin_of(&planned.spec.name))
+    }
+
     /// What a plan does to the volumes of its app.
     pub(super) fn volumes_in<'a>(&self, plan: &'a Plan) -> Comparison<'a> {
-        let origin =
-            |it: &Planned| it.draft.as_ref().and_then(|it| it.origin).unwrap_or_else(|| self.origin_of(&it.spec.name));
-        let specs: Vec<_> = plan.parts.iter().map(|planned| (&planned.spec, origin(planned))).collect();
+        let specs: Vec<_> = plan.parts.iter().map(|planned| (&planned.spec, self.origin_for(planned))).collect();
         let removed = plan.removed.iter().chain(self.kept_by_down(&plan.app)).cloned();
         self.compare_volumes(&specs, &removed.collect::<Vec<_>>(), Some(&plan.app))
     }

@@ -211,7 +211,6 @@ impl ClusterState {
         self.check_certificates(spec)?;
         crate::traffic::files::check_static_files(spec, images)?;
         self.check_backups(spec)?;
-        self.check_volumes(spec)?;
         self.check_fields_known(spec)?;
         if matches!(&spec.mode, RunMode::Cron(cron) if cron.is_quartz()) {
             self.all_know("Quartz and AWS schedules", Feature::QuartzSchedules)?;
@@ -228,10 +227,10 @@ impl ClusterState {
             return Err(Refusal::limit(text).hint("put long text in a file that the program reads"));
         }
         // Each node checks for a host program itself.
-        if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
-            return Ok(files);
+        if programs::of_host(spec, images).is_none() || matches!(spec.placement, Placement::Named(_)) {
+            self.check_places(spec, images)?;
         }
-        self.check_places(spec, images)?;
+        self.check_volumes(spec, self.origin_of(&spec.name))?;
         Ok(files)
     }
 

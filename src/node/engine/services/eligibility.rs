@@ -164,6 +164,12 @@ impl ClusterState {
         closed.chain(self.lacks_volumes(service, node)).chain(queue).collect()
     }
 
+    /// A constraint that a node is known not to meet, as written in the specification.
+    pub(crate) fn unmet_constraint(&self, spec: &ServiceSpec, node: &NodeKey) -> Option<String> {
+        let facts = self.reports.facts(node)?;
+        held_against(&spec.constraints, &facts.labels, &facts.platform, facts.capacity.as_ref()).unmet.pop()
+    }
+
     /// Why a member could not run a service even if it had the volumes and `nodes` named it.
     pub(crate) fn why_cannot_take(&self, service: &Service, node: &NodeKey) -> Option<String> {
         let obstacles = match self.fit_in_any_network(service, node) {

@@ -45,7 +45,7 @@ impl Editor<'_> {
         self.cluster().check_fields_known(&earlier.spec)?;
         self.cluster().check_claims(&[&*earlier.spec], &[])?;
         let spec = self.cluster().spec_like(&earlier);
-        self.cluster().check_volumes(&spec)?;
+        self.cluster().check_volumes(&spec, service.current.revision.origin)?;
         self.cluster()
             .compare_volumes(&[(&spec, service.current.revision.origin)], &[], None)
             .check_places(self.cluster())?;
@@ -61,7 +61,7 @@ impl Editor<'_> {
     }
 
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
-        let spec = self.cluster().spec_like(earlier);
+        let spec = self.cluster().placed_with_volumes(self.cluster().spec_like(earlier));
         for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
         }

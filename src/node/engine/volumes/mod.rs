@@ -5,15 +5,16 @@
 //! node is down. The node sets the data aside and deletes it a day later; `deletion` has the requests.
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
 //! `missing` notices data that has vanished in any other way, and `elsewhere` data that another node may have.
-//! `renames` keeps the data when its name changes, and `comparison` checks a deploy for that. `shared` has the rules
-//! for volumes that several parts mount, and `of_images` those for an image's `VOLUME`.
+//! `renames` keeps the data when its name changes, and `comparison` checks a deploy for that, as `placement` does for a
+//! change of nodes. `shared` has the rules for volumes that several parts mount, and `of_images` those for an image's
+//! `VOLUME`.
 
 pub(crate) mod comparison;
 pub(crate) mod deletion;
 mod elsewhere;
 mod missing;
-mod named_nodes;
 pub(crate) mod of_images;
+pub(crate) mod placement;
 pub(crate) mod renames;
 pub(crate) mod shared;
 
@@ -239,14 +240,21 @@ impl ClusterState {
     }
 
     fn current_copies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
-        let spec = &service.current.spec;
-        let volumes = self.reports.volumes_of(&service.name).filter(|_| spec.has_volumes());
-        let own = volumes.filter(move |(node, held)| {
-            held.id.origin == service.current.revision.origin
+        self.declared_copies(&service.current.spec, service.current.revision.origin).chain(self.unrenamed(service))
+    }
+
+    /// The current copies of the volumes of a specification, under the names that it gives them.
+    fn declared_copies<'a>(
+        &'a self,
+        spec: &'a ServiceSpec,
+        origin: u32,
+    ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+        let volumes = self.reports.volumes_of(&spec.name).filter(|_| spec.has_volumes());
+        volumes.filter(move |(node, held)| {
+            held.id.origin == origin
                 && spec.volumes.iter().any(|volume| volume.name == held.id.name)
                 && self.is_current_copy(node, held)
-        });
-        own.chain(self.unrenamed(service))
+        })
     }
 
     pub(crate) fn is_current_copy(&self, node: &NodeKey, held: &HeldVolume) -> bool {
@@ -629,14 +637,7 @@ mod tests {
         assert_eq!(settle(&mut a, &mut b), [1, 1]);
         let two_replicas = DB.replace("tag: v1", "tag: v1, replicas: 2");
         assert_eq!(a.deploy(&two_replicas).unwrap_err().code, RefusalCode::Conflict);
-        a.deploy(DB).unwrap();
-        settle(&mut a, &mut b);
-        let is_on_first = a.engine.view().instances.iter().any(|one| one.wanted && one.node.as_str() == "n1");
-        let unused = if is_on_first { second } else { first };
-        assert_eq!(a.deploy(&on(unused)).unwrap_err().code, RefusalCode::Conflict);
-
-        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
-        settle(&mut a, &mut b);
+        assert_eq!(a.deploy(DB).unwrap_err().code, RefusalCode::Conflict);
         a.deploy(&on(second)).unwrap();
         settle(&mut a, &mut b);
         let refusal = a.deploy(&on(first)).unwrap_err();
@@ -661,6 +662,26 @@ mod tests {
         }
         let refused = a.request(Request::RollBack { service: db(), revision: Some(1) });
         assert_eq!(refused.unwrap_err().code, RefusalCode::Conflict);
+    }
+
+    #[test]
+    fn a_deleted_service_does_not_return_on_a_node_with_older_data() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        let on = |nodes: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]"));
+        for nodes in ["{name: n1}", "{name: n1}, {name: n2}", "{name: n2}"] {
+            a.deploy(&on(nodes)).unwrap();
+            exchange(&mut a, &mut b);
+            obey(&mut a, &mut disks[0]);
+            obey(&mut b, &mut disks[1]);
+            exchange(&mut a, &mut b);
+        }
+        a.request(Request::Delete { service: db(), keep_data: true }).unwrap();
+        assert_eq!(a.deploy(&on("{name: n1}")).unwrap_err().code, RefusalCode::Conflict);
+        let refused = a.request(Request::Restore { service: db(), revision: Some(1) });
+        assert_eq!(refused.unwrap_err().code, RefusalCode::Conflict);
+        a.request(Request::Restore { service: db(), revision: None }).unwrap();
     }
 
     #[test]

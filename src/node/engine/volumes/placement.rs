@@ -1,0 +1,205 @@
+//! Refuses a change of placement or constraints that would part an instance from its data. Pure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use narun_core::feature::Feature;
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::refusal::Refusal;
+use narun_crdt::roster::HeldVolume;
+use narun_spec::{NamedPlace, Place, Placement, ServiceSpec, Volume};
+
+use super::is_per_node;
+use crate::ClusterState;
+use crate::services::Service;
+use crate::services::placement::Drain;
+
+/// An instance index on a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    index: u32,
+    node: NodeKey,
+}
+
+fn positions(node: NodeKey, replicas: u32) -> impl Iterator<Item = Position> {
+    (0..replicas).map(move |index| Position { index, node })
+}
+
+/// The volumes that the next revision of a service takes over.
+struct Inherited<'a> {
+    /// `None` if the service was deleted.
+    service: Option<&'a Service>,
+    /// Its last specification.
+    spec: Arc<ServiceSpec>,
+    held: BTreeSet<Position>,
+    /// Those in `held` that the last revision uses. Earlier revisions may have left others.
+    used: BTreeSet<Position>,
+}
+
+impl ClusterState {
+    /// Rejects a revision with this origin if it would silently leave data behind, or could not run where its data is.
+    pub(crate) fn check_volumes(&self, spec: &ServiceSpec, origin: u32) -> Result<(), Refusal> {
+        if spec.has_volumes() {
+            self.all_know("volumes", Feature::Volumes)?;
+        }
+        let Some(before) = self.inherited(spec, origin) else { return Ok(()) };
+        self.check_placement(spec, &before)?;
+        self.check_constraints(spec, &before)
+    }
+
+    /// The specification for an automatic rollback, which cannot be refused. It keeps the current placement if its own
+    /// would part an instance from its data.
+    pub(crate) fn placed_with_volumes(&self, spec: ServiceSpec) -> ServiceSpec {
+        let before = self.inherited(&spec, self.origin_of(&spec.name));
+        let parted = before.filter(|before| self.check_placement(&spec, before).is_err());
+        parted.and_then(|before| spec.with_placement(before.spec.placement.clone()).ok()).unwrap_or(spec)
+    }
+
+    fn inherited(&self, next: &ServiceSpec, origin: u32) -> Option<Inherited<'_>> {
+        let name = next.uses_volumes().then_some(&next.name)?;
+        let (_, spec) = self.last_volumes(name).filter(|(last, _)| *last == origin)?;
+        let service = self.services.get(name);
+        let position = |(node, it): (&NodeKey, &HeldVolume)| Position { index: it.id.instance.index, node: *node };
+        let held: BTreeSet<Position> = match service {
+            Some(service) => self.volumes_of(service).map(position).collect(),
+            None => {
+                let copies = self.declared_copies(&spec, origin);
+                copies.filter(|(node, held)| !self.is_unwritten(&spec, node, held)).map(position).collect()
+            }
+        };
+        let used = match (&spec.placement, service) {
+            (Placement::Named(places), _) => &held & &self.named_positions(places),
+            (_, Some(service)) if !is_per_node(&spec) => {
+                let homes = self.reported_homes(service);
+                let at_home = |it: &Position| Some(Position { node: *homes.get(&it.index)?, ..*it });
+                held.iter().map(|it| at_home(it).filter(|home| held.contains(home)).unwrap_or(*it)).collect()
+            }
+            _ => held.clone(),
+        };
+        Some(Inherited { service, spec, held, used })
+    }
+
+    /// The positions that a specification gives its instances. Where narun chooses the nodes, those in `held`.
+    fn wanted_positions(&self, spec: &ServiceSpec, held: &BTreeSet<Position>) -> BTreeSet<Position> {
+        match &spec.placement {
+            Placement::Named(places) => self.named_positions(places),
+            Placement::EachNode { replicas } => held.iter().flat_map(|it| positions(it.node, *replicas)).collect(),
+            Placement::Cluster { replicas } => held.iter().filter(|it| it.index < *replicas).copied().collect(),
+        }
+    }
+
+    fn named_positions(&self, places: &[NamedPlace]) -> BTreeSet<Position> {
+        let members = places.iter().filter_map(|place| match &place.node {
+            Place::Node(name) => Some((self.nodes.by_name(name)?.key, place.replicas)),
+            Place::Local => None,
+        });
+        members.flat_map(|(node, replicas)| positions(node, replicas)).collect()
+    }
+
+    fn check_placement(&self, spec: &ServiceSpec, before: &Inherited<'_>) -> Result<(), Refusal> {
+        if !spec.has_volumes() {
+            return Ok(());
+        }
+        let Inherited { held, used, .. } = before;
+        let wanted = self.wanted_positions(spec, held);
+        let is_chosen = |spec: &ServiceSpec| matches!(spec.placement, Placement::Cluster { .. });
+        let has_same_nodes = spec.placement == before.spec.placement || (is_chosen(spec) && is_chosen(&before.spec));
+        // If indices count per node, one node can scale down and another up without any data changing its instance.
+        let is_global = !is_per_node(&before.spec);
+        if !(is_per_node(spec) || is_global && has_same_nodes) {
+            self.check_one_copy(&spec.name, &(held & &wanted))?;
+        }
+        if is_chosen(spec) {
+            return Ok(());
+        }
+        let (left, new) = (used - &wanted, &wanted - used);
+        let pairs = || left.iter().flat_map(|left| new.iter().map(move |new| (left, new)));
+        let nodes = |all: &BTreeSet<Position>| all.iter().map(|it| it.node).collect::<BTreeSet<_>>();
+        let (wanted_nodes, used_nodes) = (nodes(&wanted), nodes(used));
+        let parted = pairs()
+            .find(|(left, new)| is_global && left.index == new.index)
+            .or_else(|| {
+                pairs().find(|(left, new)| !wanted_nodes.contains(&left.node) && !used_nodes.contains(&new.node))
+            })
+            .or_else(|| pairs().find(|(left, new)| is_global && left.node == new.node));
+        parted.map_or(Ok(()), |(left, new)| Err(self.parting_refusal(before, left, new)))
+    }
+
+    /// Refuses to let narun choose among the copies that several nodes have under one index.
+    fn check_one_copy(&self, name: &ServiceName, copies: &BTreeSet<Position>) -> Result<(), Refusal> {
+        let mut neighbors = copies.iter().zip(copies.iter().skip(1));
+        let Some((one, other)) = neighbors.find(|(one, other)| one.index == other.index) else { return Ok(()) };
+        let (instance, one, other) = (format!("{name}-{}", one.index), self.shown(&one.node), self.shown(&other.node));
+        let text = format!("`{one}` and `{other}` both have volumes of `{instance}`, and only one copy would be used");
+        Err(Refusal::conflict(text).hint(format!(
+            "first name only the node whose data should stay in `nodes`, and delete each other copy with `narun volume \
+             delete {instance} --node NODE`"
+        )))
+    }
+
+    fn parting_refusal(&self, before: &Inherited<'_>, left: &Position, new: &Position) -> Refusal {
+        let (name, which) = (&before.spec.name, if before.held.contains(new) { "older" } else { "empty" });
+        let (instance, from, to) = (format!("{name}-{}", left.index), self.shown(&left.node), self.shown(&new.node));
+        let deletion =
+            format!("`narun volume delete {instance} --node {from}` deletes them while the service is stopped");
+        if left.node == new.node {
+            let text =
+                format!("`{instance}` has volumes on `{from}`, where `{name}-{}` would use {which} ones", new.index);
+            return Refusal::conflict(text).hint(format!(
+                "each node in `nodes` counts its instances from 0; `replicas` instead of `nodes` keeps the volumes in \
+                 use; {deletion}"
+            ));
+        }
+        let text = format!("`{instance}` has volumes on `{from}`, and would start with {which} ones on `{to}`");
+        let movement = format!("`narun volume move {instance} --from {from} --node {to}` moves them");
+        Refusal::conflict(text).hint(match before.service {
+            None => format!("bring `{name}` back on `{from}`, and then {movement}; {deletion}"),
+            Some(_) if before.used.len() > 1 => format!("{movement}; {deletion}"),
+            Some(_) => format!("name `{from}` in `nodes` to leave them there; {movement}; {deletion}"),
+        })
+    }
+
+    /// Refuses constraints that would stop an instance on the node to which its volumes bind it. A node that is down,
+    /// drained or excluded already does not count, because its volumes may be about to move.
+    fn check_constraints(&self, spec: &ServiceSpec, before: &Inherited<'_>) -> Result<(), Refusal> {
+        let is_usable = |node: &NodeKey| {
+            self.is_up(node)
+                && self.drain_of(node) == Drain::No
+                && before.service.is_none_or(|_| self.unmet_constraint(&before.spec, node).is_none())
+        };
+        let mut homes = self.remaining_homes(spec, before).into_iter().filter(|(_, home)| is_usable(&home.node));
+        let Some(((owner, home), unmet)) = homes.find_map(|it| Some(it).zip(self.unmet_constraint(spec, &it.1.node)))
+        else {
+            return Ok(());
+        };
+        let (instance, node) = (format!("{owner}-{}", home.index), self.shown(&home.node));
+        let text = format!("node `{node}` has the volumes of `{instance}`, and does not meet the constraint `{unmet}`");
+        Err(Refusal::conflict(text).hint(moving_hint(&instance)))
+    }
+
+    /// The volumes in use that bind the instances of the next revision, each with the service that owns it.
+    fn remaining_homes<'a>(
+        &'a self,
+        spec: &'a ServiceSpec,
+        before: &Inherited<'a>,
+    ) -> Vec<(&'a ServiceName, Position)> {
+        let is_continued =
+            |new: &Volume| new.renamed_from.is_some() || before.spec.volumes.iter().any(|old| old.name == new.name);
+        let has_own = !is_per_node(spec) && spec.volumes.iter().any(is_continued);
+        let own = (&before.used & &self.wanted_positions(spec, &before.held)).into_iter().filter(|_| has_own);
+        let owner = before.service.filter(|_| spec.shares_volumes()).and_then(|service| self.owner_for(service));
+        let shared = owner.and_then(|owner| {
+            Some((&owner.name, Position { index: 0, node: self.nodes.by_name(owner.home_name()?)?.key }))
+        });
+        own.map(|home| (&spec.name, home)).chain(shared).collect()
+    }
+}
+
+/// How to get past a refusal of requirements that the node of an instance's volumes does not meet. A move is checked
+/// against the deployed requirements, so it cannot come first.
+pub(crate) fn moving_hint(instance: &str) -> String {
+    format!(
+        "to change the node, first deploy with requirements that both nodes meet, and run `narun volume move {instance} \
+         --node NODE`"
+    )
+}
