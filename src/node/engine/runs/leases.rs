@@ -155,9 +155,10 @@ impl Engine {
             None => BTreeMap::new(),
         };
         self.cluster.leases.replace(name, wanted);
-        // A lease stays with its holder while no other node is eligible, but a drained holder must not fire.
-        let is_suspended = self.cluster.services.get(name).is_some_and(|service| service.current.is_suspended());
-        let is_withheld = self.cluster.drain_of(&self.cluster.me) != Drain::No
+        // A lease stays with its holder while no other node is eligible, but that holder may be kept from firing.
+        let service = self.cluster.services.get(name);
+        let is_suspended = service.is_some_and(|service| service.current.is_suspended());
+        let is_withheld = service.is_some_and(|service| self.cluster.is_excluded_here(service))
             && self.cluster.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
         self.cluster.runs.suspend(name, is_suspended || is_withheld);
     }
@@ -290,6 +291,12 @@ impl ClusterState {
             CronScope::Cluster => [(cron_job(None), wanted(self.first_eligible(service)))].into(),
             CronScope::Node => self.eligible(service).map(|node| (cron_job(Some(node)), wanted(vec![node]))).collect(),
         }
+    }
+
+    /// Whether a user keeps a service off this node, by a drain or a constraint. With any other obstacle, a run fails
+    /// and records the cause.
+    fn is_excluded_here(&self, service: &Service) -> bool {
+        self.drain_of(&self.me) != Drain::No || self.unmet_constraint(&service.current.spec, &self.me).is_some()
     }
 
     fn first_eligible(&self, service: &Service) -> Vec<NodeKey> {

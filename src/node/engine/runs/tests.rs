@@ -196,6 +196,18 @@ fn leases_go_to_those_who_can_run_a_spec() {
 }
 
 #[test]
+fn the_last_holder_runs_no_slot_while_it_does_not_meet_the_constraints() {
+    let mut solo = SoloCluster::with(EACH_SECOND);
+    assert!(live(&mut solo, 3) > 0);
+    solo.node.deploy(&EACH_SECOND.replace("replicas", "constraints: {labels: {disk: a}}, replicas")).unwrap();
+    live(&mut solo, 1);
+    assert_eq!(live(&mut solo, 5), 0);
+    let set = [("disk".to_owned(), "a".to_owned())].into();
+    solo.node.request(Request::LabelNode { node: "n1".parse().unwrap(), set, remove: BTreeSet::new() }).unwrap();
+    assert!(live(&mut solo, 3) > 0);
+}
+
+#[test]
 fn a_voter_hands_the_ledger_on_before_it_leaves() {
     let (a, mut b) = two_nodes();
     let mut solo = SoloCluster::new(a);
