@@ -51,9 +51,9 @@ const LOG_DEFAULT: &str = "info,openraft=error";
 
 /// Run this host's node
 ///
-/// With an empty data directory, creates a new cluster and prints the command for other hosts to join it. Otherwise,
-/// the node resumes as a member of its cluster. `narun stop` and Ctrl-C stop the node and its instances; SIGTERM stops
-/// the node and leaves the instances running.
+/// A member resumes in its cluster. Any other node, even one whose `narun join` was interrupted, creates a new cluster
+/// and prints the command for other hosts to join it. `narun stop` and Ctrl-C stop the node and its instances; SIGTERM
+/// stops the node and leaves the instances running.
 ///
 /// If the data directory is empty but previously held a node, its disk is probably not mounted, and narun refuses to
 /// start. To detect this, a node creates the marker file `.NAME.narun` next to its data directory.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{Deploy, ImageRef, Revision};
-use narun_spec::{Change, Placement, ServiceSpec};
+use narun_spec::{Change, Constraints, Placement, ServiceSpec};
 
 use crate::console::words;
 
@@ -49,7 +49,8 @@ impl Plan {
         if has_other_files {
             changes.push(Change { field: "files".to_owned(), before: None, after: Some(json!("new content")) });
         }
-        let may_stop = !current.stopped && !includes(&spec.placement, &before.placement);
+        let is_constrained = spec.constraints != before.constraints && spec.constraints != Constraints::default();
+        let may_stop = !current.stopped && (!includes(&spec.placement, &before.placement) || is_constrained);
         Self { changes, replaces: replaces || has_other_files, may_stop, is_new: false, at_once }
     }
 
@@ -157,6 +158,7 @@ mod tests {
             "  replicas: 1 -> 3\n  running instances would not be replaced\n"
         );
         assert!(plan("{name: web, tag: v1, nodes: [{name: n2}]}", "ab", true).ends_with("would stop\n"));
+        assert!(plan("{name: web, tag: v1, constraints: {labels: {disk: b}}}", "ab", true).ends_with("would stop\n"));
         assert_eq!(
             plan("{name: web, tag: v2}", "cd", true),
             "  tag: v1 -> v2\n  binary[linux/amd64]: blake3:ababababab -> blake3:cdcdcdcdcd\n  \

@@ -89,8 +89,8 @@ fn hint(failures: &[AddressFailure]) -> &'static str {
         failure.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
     };
     if !failures.is_empty() && failures.iter().all(is_loopback) {
-        "\nhint: this ticket works only on the host that issued it; to join from another host, start the issuing node with `--listen` \
-         on a network address, or pass its address here: `narun join HOST:PORT --token TICKET`"
+        "\nhint: the issuing node must be running, and this ticket works only on its host; to join from another host, start \
+         that node with `--listen` on a network address, or pass its address here: `narun join HOST:PORT --token TICKET`"
     } else {
         ""
     }
