@@ -97,11 +97,11 @@ impl HostProxies {
         }
     }
 
-    /// Sends a request that takes `time` to each local run that the table offers, if its service `is_visited`.
+    /// Sends a request that takes `time` to each local run that is ready in the table, if its service `is_visited`.
     pub(crate) fn request(&self, time: Duration, is_visited: impl Fn(&ServiceName) -> bool) {
         let (mut state, until) = (self.lock(), Instant::now() + time);
         for Run { table, open, .. } in state.runs.values_mut().filter(|run| !run.is_stopping) {
-            let local = backends(table).filter(|it| !it.is_draining && matches!(it.place, Place::Local(_)));
+            let local = backends(table).filter(|it| it.is_ready() && matches!(it.place, Place::Local(_)));
             for backend in local.filter(|it| is_visited(&it.instance.service)) {
                 open.entry(backend.run).and_modify(|last| *last = until.max(*last)).or_insert(until);
             }
