@@ -636,7 +636,7 @@ pub enum ProblemCode {
     NotEnoughMemory,
     /// A host program that a specification names is missing.
     MissingProgram,
-    /// An instance waits for its volumes, whose node is down.
+    /// An instance waits for its volumes, for example because their node is down.
     VolumesOutOfReach,
     /// A node does not run an instance, because a later generation of its volumes is elsewhere.
     VolumeOutdated,

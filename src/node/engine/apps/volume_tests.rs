@@ -14,7 +14,7 @@ use crate::effect::{Effect, VolumeChange};
 use crate::input::{Departing, FilesEvent, Input, Request, WhichVolumes};
 use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
-use crate::view::VolumeState;
+use crate::view::{ProblemCode, VolumeState};
 
 /// A node and its volumes. The content of a volume is the name under which it was created.
 pub(super) struct Host {
@@ -226,6 +226,28 @@ fn a_concurrent_revision_that_wins_takes_renamed_data_back() {
 }
 
 #[test]
+fn a_former_part_is_not_restored_beside_the_part_that_has_its_data() {
+    let mut hosts = Hosts::new();
+    let on_first = |key, fields: &str| database(key, &format!("{fields} nodes: [{{name: n1}}],"), "data");
+    let restore = || Request::Restore { service: name("shop-db"), revision: None };
+    hosts.up(&on_first("db", "")).unwrap();
+    hosts.0[0].node.request(Request::DeleteApp { app: "shop".parse().unwrap(), keep_data: Some(true) }).unwrap();
+    hosts.run();
+    up(&mut hosts.0[0].node, request("v1", &on_first("pg", "renamedFrom: db,"))).unwrap();
+    assert_eq!(hosts.0[0].obey(), ["shop-pg-0: shop-db-0/data"]);
+    assert_eq!(hosts.0[0].node.request(restore()).unwrap_err().code, RefusalCode::Conflict);
+
+    // The second node has not learned of the rename.
+    hosts.0[1].node.request(restore()).unwrap();
+    assert_eq!(hosts.run(), [""; 0]);
+    let problems = hosts.0[0].node.problems();
+    assert!(problems.iter().any(|it| it.subject == "shop-db-0" && it.code == ProblemCode::VolumesOutOfReach));
+    hosts.0[0].node.request(Request::Delete { service: name("shop-db"), keep_data: false }).unwrap();
+    hosts.run();
+    assert_eq!((hosts.volumes(), hosts.0[0].node.problems()), (vec!["shop-pg-0/data".to_owned()], vec![]));
+}
+
+#[test]
 fn a_renamed_part_waits_for_data_that_is_missing() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data")).unwrap();
@@ -399,7 +421,7 @@ fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() 
         }
         hosts.run();
         let problems = hosts.0[0].node.problems();
-        let split = problems.iter().find(|it| it.code == crate::view::ProblemCode::VolumeSplit).unwrap();
+        let split = problems.iter().find(|it| it.code == ProblemCode::VolumeSplit).unwrap();
         assert!(split.hint.contains("--node n2"), "{is_stopped}: {split:?}");
     }
 }

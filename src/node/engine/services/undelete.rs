@@ -48,6 +48,7 @@ impl Editor<'_> {
         self.cluster().check_secrets(&spec)?;
         self.cluster().check_fields_known(&spec)?;
         self.cluster().check_claims(&[&spec], &[])?;
+        self.cluster().check_not_succeeded(&spec, revision.origin)?;
         self.cluster().check_volumes(&spec, revision.origin)?;
         for file in spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);

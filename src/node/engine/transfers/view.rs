@@ -158,6 +158,7 @@ impl ClusterState {
             problems.extend(all.filter_map(|(instance, custody)| self.failure_problem(service, instance, custody)));
             problems.extend(self.blocked_deletions(service));
             problems.extend(self.missing_volumes(service));
+            problems.extend(self.contested_volumes(service));
             problems.extend(self.volumes_elsewhere(service));
             problems.extend(self.removed_home(service));
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use narun_core::ids::{AppName, NodeKey, ServiceName, VolumeId};
 use narun_core::layout::Layout;
 use narun_core::plan::LaunchPlan;
+use narun_core::refusal::Refusal;
 use narun_crdt::document::Content;
 use narun_crdt::revision::{Rename, Revision, VolumeKey};
 use narun_crdt::roster::HeldVolume;
@@ -23,6 +24,7 @@ use narun_spec::{FormerName, ServiceSpec, Volume};
 use crate::ClusterState;
 use crate::effect::VolumeChange;
 use crate::services::{Service, Services};
+use crate::view::{Problem, ProblemCode};
 
 /// The renames that the revisions of all services record, including superseded revisions and deleted services.
 #[derive(Clone, Debug, Default)]
@@ -175,6 +177,30 @@ impl ClusterState {
         let here =
             self.unrenamed(service).into_iter().filter(|(at, held)| *at == node && held.id.instance.index == index);
         here.map(|(_, held)| &held.id).collect()
+    }
+
+    /// Refuses to bring back a deleted service whose data another service has taken over.
+    pub(crate) fn check_not_succeeded(&self, spec: &ServiceSpec, origin: u32) -> Result<(), Refusal> {
+        let successor = keys(spec, origin).find_map(|(key, _)| self.renames.successor(&self.services, &key.at(0)));
+        let Some(key) = successor.as_ref().map(VolumeKey::of) else { return Ok(()) };
+        Err(Refusal::conflict(format!("the data of `{}` is in `{key}` now", spec.name))
+            .hint("`narun app rollback` undoes the rename"))
+    }
+
+    /// The problems of instances whose data another service declares under another name, after concurrent changes.
+    pub(crate) fn contested_volumes<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = Problem> + 'a {
+        let unrenamed = self.unrenamed(service).into_iter().filter(|_| service.wants_instances());
+        unrenamed.filter(|(_, held)| self.services.declares(&VolumeKey::of(&held.id))).map(
+            |(_, HeldVolume { id, .. })| {
+                let (name, other) = (&service.name, &id.instance.service);
+                Problem {
+                    subject: format!("{name}-{}", id.instance.index),
+                    code: ProblemCode::VolumesOutOfReach,
+                    message: format!("does not run: its data is in `{id}`, and `{other}` uses it under that name"),
+                    hint: format!("delete `{name}` or `{other}`; the other one keeps the data"),
+                }
+            },
+        )
     }
 
     /// The name that a volume of this node must get.
