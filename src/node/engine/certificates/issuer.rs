@@ -122,8 +122,8 @@ impl CertificateTable {
     }
 
     /// The end of a host's backoff.
-    pub(super) fn retry_at(&self, record: &Record) -> Wall {
-        record.failure.as_ref().map(|failure| timing::retry_at(failure, self.in_force())).unwrap_or_default()
+    pub(super) fn retry_at(&self, record: &Record, now: Wall) -> Wall {
+        record.failure.as_ref().map(|failure| timing::retry_at(failure, now, self.in_force())).unwrap_or_default()
     }
 
     /// The records that have failed before they had an order, so that other hosts may fail in the same way.
@@ -146,8 +146,8 @@ impl CertificateTable {
     }
 
     /// Until when no order is placed.
-    fn paused_until(&self) -> Wall {
-        let pauses = self.unplaced().map(|(record, it)| timing::pauses_others_until(it, self.retry_at(record)));
+    fn paused_until(&self, now: Wall) -> Wall {
+        let pauses = self.unplaced().map(|(record, it)| timing::pauses_others_until(it, self.retry_at(record, now)));
         pauses.max().unwrap_or_default()
     }
 
@@ -191,10 +191,10 @@ impl Certificates {
                 .certificates
                 .records
                 .get(host)
-                .is_some_and(|it| it.order.is_some() && cluster.certificates.retry_at(it) <= now)
+                .is_some_and(|it| it.order.is_some() && cluster.certificates.retry_at(it, now) <= now)
         };
         let mut open = hosts.iter().filter(|(.., host)| is_open(host)).count() + busy.len();
-        let paused_until = cluster.certificates.paused_until();
+        let paused_until = cluster.certificates.paused_until(now);
         for (has_no_order, _, host) in hosts {
             let blank = Record { host, rotations: cluster.certificates.settings.rotations, ..Record::default() };
             let record = cluster.certificates.records.get(&blank.host).unwrap_or(&blank);
@@ -219,7 +219,7 @@ impl Certificates {
             return Step::Write(Box::new(record));
         }
         let order_at = if record.order.is_some() { now } else { cluster.order_at(record) };
-        let retry_at = cluster.certificates.retry_at(record);
+        let retry_at = cluster.certificates.retry_at(record, now);
         let retry_at = if record.order.is_some() { retry_at } else { retry_at.max(paused_until) };
         if order_at > now {
             return self.window_step(cluster, record, order_at, paused_until);
@@ -414,8 +414,8 @@ impl Certificates {
             cluster.certificates.records.values().filter(|record| !cluster.certificates.is_ordered(&record.host))
         {
             let expires = record.issued.as_ref().map(|issued| issued.description.not_after);
-            let (until, id) =
-                (cluster.certificates.retry_at(record).max(expires.unwrap_or_default()), id_of(&record.host));
+            let retry_at = cluster.certificates.retry_at(record, cluster.now.wall);
+            let (until, id) = (retry_at.max(expires.unwrap_or_default()), id_of(&record.host));
             unused.extend([(until, DocKey::certificate(&id)), (until, DocKey::renewal(&id))]);
         }
         self.issuer.windows_due.retain(|host, _| cluster.certificates.records.contains_key(host));

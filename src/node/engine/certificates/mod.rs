@@ -82,6 +82,8 @@ pub(crate) struct Certificates {
     has_work: bool,
     is_issuer: bool,
     is_dirty: bool,
+    /// The time of the last turn, to notice a clock that is set back.
+    seen_at: Wall,
     /// When time alone changes something. Certificates expire by the wall clock.
     due: Option<Wall>,
     /// The number of tasks so far, which is the last one's ID.
@@ -218,6 +220,7 @@ impl Component for Certificates {
     fn settle(&mut self, cluster: &ClusterState, out: &mut Out) {
         let is_issuer = self.has_work && cluster.holds_issuer_lease();
         let is_changed = std::mem::replace(&mut self.is_issuer, is_issuer) != is_issuer;
+        self.is_dirty |= std::mem::replace(&mut self.seen_at, cluster.now.wall) > cluster.now.wall;
         if !std::mem::take(&mut self.is_dirty) && !is_changed && self.due.is_none_or(|due| due > cluster.now.wall) {
             return;
         }

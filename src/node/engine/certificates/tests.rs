@@ -236,6 +236,20 @@ fn nothing_overrides_the_retry_after_of_the_ca() {
 }
 
 #[test]
+fn a_failure_under_a_clock_that_was_ahead_delays_no_order() {
+    let mut world = World::new(0, &[true]);
+    world.wait(5 * SECOND);
+    world.skip(DAY);
+    world.ca.error = Some(error(Cause::Unavailable, "maintenance"));
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.until(|world| world.ca.requests > 1);
+    world.wait(SECOND);
+    world.now.wall.0 -= u64::try_from(DAY.as_millis()).unwrap();
+    world.ca.error = None;
+    world.until(|world| world.serves(HOST));
+}
+
+#[test]
 fn many_hosts_do_not_flood_a_ca_that_is_down() {
     let mut world = World::new(0, &[true]);
     world.ca.error = Some(TaskError { retry_after: Some(60 * SECOND), ..error(Cause::Unavailable, "maintenance") });

@@ -35,6 +35,9 @@ const OTHERS_PAUSE_MAX: Duration = SECOND.saturating_mul(10);
 /// The longest `Retry-After` that is obeyed: the longest period of Let's Encrypt's limits.
 const RETRY_AFTER_MAX: Duration = DAY.saturating_mul(7);
 
+/// How far the clock of an earlier issuer may have been ahead for its backoff to count.
+const CLOCK_LEAD_MAX: Duration = MINUTE;
+
 /// The earliest warning about an expiry, which leaves time to buy a certificate.
 const WARNING_MAX: Duration = DAY.saturating_mul(21);
 
@@ -81,9 +84,12 @@ pub(super) fn window_interval(asked: Option<Duration>) -> Duration {
 /// The settings in force, with their revision.
 pub(super) type InForce<'a> = (&'a Settings, Option<RevisionId>);
 
-/// When to try again after a failure. New settings may have fixed its cause.
-pub(super) fn retry_at(failure: &Failure, (settings, revision): InForce<'_>) -> Wall {
-    if failure.settings == revision {
+/// When to try again after a failure. New settings may have fixed its cause. The times of a failure that is dated in
+/// the future come from a wrong clock, and could be years away.
+pub(super) fn retry_at(failure: &Failure, now: Wall, (settings, revision): InForce<'_>) -> Wall {
+    if failure.at.is_some_and(|at| at > now.plus(CLOCK_LEAD_MAX)) {
+        Wall::default()
+    } else if failure.settings == revision {
         failure.retry_at
     } else {
         failure.retry_after.filter(|_| failure.directory == settings.directory()).unwrap_or_default()

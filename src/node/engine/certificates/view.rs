@@ -199,7 +199,7 @@ impl ClusterState {
         }
         // A failure is obsolete once no certificate is needed, as after a return to the previous CA.
         if let Some(failure) = record.failure.as_ref().filter(|_| row.view.state != CertificateState::Valid) {
-            let retry_at = self.certificates.retry_at(record);
+            let retry_at = self.certificates.retry_at(record, now);
             let messages: Vec<&str> = failure.other_message.iter().chain([&failure.message]).map(|it| &**it).collect();
             (row.view.error, row.view.retry_at) = (Some(messages.join("; ")), Some(retry_at).filter(|at| *at > now));
             row.changes.push(retry_at);
