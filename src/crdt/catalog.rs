@@ -288,8 +288,10 @@ impl Entry {
 /// The result of merging an update into the catalog.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// The update was already known, or depends on earlier changes that anti-entropy will deliver.
+    /// The update was already known.
     Nothing,
+    /// The update depends on changes that have not arrived, and is dropped.
+    Early,
     /// The document changed and must be stored.
     Changed,
     /// The document changed, and the merge produced a further change: it re-added revisions of a losing epoch, or undid
@@ -303,6 +305,12 @@ pub enum Merged {
     /// The update is for a document that was deleted and forgotten here, and contains nothing new. Its sender has not
     /// seen the deletion.
     Forgotten,
+}
+
+impl Merged {
+    fn without_change(document: &Document) -> Self {
+        if document.has_queued() { Self::Early } else { Self::Nothing }
+    }
 }
 
 /// The record of a tombstone that every member had. It keeps a node that missed the deletion from resurrecting the
@@ -482,7 +490,7 @@ impl Catalog {
         } else if document.apply(&delta.changes)? {
             document.heads()
         } else {
-            return Ok(Merged::Nothing);
+            return Ok(Merged::without_change(&document));
         };
         document.settle();
         let added = (document.heads() != known).then(|| delta_of(&delta.key, &document, &known));
@@ -497,7 +505,7 @@ impl Catalog {
         document.apply(&delta.changes)?;
         let heads = document.heads();
         if heads.is_empty() {
-            return Ok(Merged::Nothing);
+            return Ok(Merged::without_change(&document));
         }
         let is_known =
             |known: &Forgotten| known.version == version(&delta.epoch, &heads) || known.has_seen(&document.content());
@@ -1020,7 +1028,7 @@ mod tests {
             let mut deleted = [const { BTreeSet::new() }; 3];
             let take = |catalogs: &mut [Catalog; 3], to: usize, from: usize| {
                 let delta = catalogs[from].since(&catalogs[to].state(&web));
-                delta.is_some_and(|delta| catalogs[to].merge(&delta).unwrap() != Merged::Nothing)
+                delta.is_some_and(|delta| !matches!(catalogs[to].merge(&delta).unwrap(), Merged::Nothing | Merged::Early))
             };
             for (mark, (side, step)) in steps.into_iter().enumerate() {
                 match step {

@@ -411,7 +411,12 @@ impl Document {
     /// Whether the document contains all these changes. Changes with missing dependencies do not count as contained.
     pub fn contains(&self, bytes: &[u8]) -> bool {
         let mut probe = self.clone();
-        matches!(probe.apply(bytes), Ok(false)) && probe.doc.get_missing_deps(&[]).is_empty()
+        matches!(probe.apply(bytes), Ok(false)) && !probe.has_queued()
+    }
+
+    /// Whether changes wait for their dependencies.
+    pub fn has_queued(&self) -> bool {
+        !self.doc.get_missing_deps(&[]).is_empty()
     }
 
     /// Repairs the document after a merge, and returns true if it changed anything:

@@ -1,4 +1,4 @@
-//! Tests with two engines, one of which is absent for over a week.
+//! Tests with two engines, one of which misses updates, for a moment or for over a week.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use narun_crdt::catalog::DocKey;
 use narun_gossip_core::event::NetworkEvent;
 use narun_gossip_core::sync::Offer;
 
-use crate::effect::Table;
+use crate::effect::{Effect, Table};
 use crate::input::Request;
 use crate::tests::{Node, connect, exchange, two_nodes};
 use crate::view::NodeStatus;
@@ -59,6 +59,18 @@ fn two_that_agree() -> (Node, Node) {
     exchange(&mut a, &mut b);
     assert_eq!(a.engine.roots().0, b.engine.roots().0);
     (a, b)
+}
+
+#[test]
+fn an_update_that_overtakes_another_waits_for_no_round() {
+    let (mut a, mut b) = two_that_agree();
+    for name in ["web", "new"] {
+        deploy(&mut a, name, "v2");
+        a.take(|effect| matches!(effect, Effect::Send { .. }).then_some(()));
+        deploy(&mut a, name, "v3");
+        exchange(&mut a, &mut b);
+        assert_eq!(tags(&b, name), tags(&a, name));
+    }
 }
 
 #[test]

@@ -45,6 +45,14 @@ impl fmt::Display for Refused {
     }
 }
 
+/// How the changes of a document have arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    News,
+    /// In response to a request, which is not repeated for them.
+    Repair,
+}
+
 impl Engine {
     pub(crate) fn apply_network(&mut self, event: NetworkEvent, out: &mut Out) {
         match event {
@@ -193,7 +201,7 @@ impl Engine {
                 Err(_) => return self.refuse(from, Refused::Update),
             };
             let good = match news {
-                Update::Document(delta) => self.take_document(from, &delta, out),
+                Update::Document(delta) => self.take_document(from, &delta, Source::News, out),
                 Update::Record(signed) => self.take_record(from, &signed, out),
             };
             if !good {
@@ -222,7 +230,7 @@ impl Engine {
         let before = self.membership.peers().map(|_| roots(self));
         // Documents first: they may admit members whose records are in the same message.
         for delta in documents {
-            self.take_document(from, delta, out);
+            self.take_document(from, delta, Source::Repair, out);
         }
         for signed in records {
             self.take_record(from, signed, out);
@@ -258,7 +266,7 @@ impl Engine {
     }
 
     /// Merges changes into a document. Returns false if they are rejected.
-    fn take_document(&mut self, from: NodeKey, delta: &DocDelta, out: &mut Out) -> bool {
+    fn take_document(&mut self, from: NodeKey, delta: &DocDelta, source: Source, out: &mut Out) -> bool {
         if DocKey::from_bytes(delta.key.as_bytes()).is_none() {
             self.refuse(from, Refused::Document);
             return false;
@@ -272,7 +280,13 @@ impl Engine {
                 self.refuse(from, Refused::Document);
                 return false;
             }
-            Ok(Merged::Nothing) => {}
+            // It has overtaken another update. All later ones would be dropped too, until the next round of
+            // anti-entropy. A new member must not take the response for the whole catalog.
+            Ok(Merged::Early) if source == Source::News && self.awaits_catalog.is_none() => {
+                let documents = vec![self.cluster.catalog.state(&delta.key)];
+                out.send(from, &Message::Want { documents, records: Vec::new() });
+            }
+            Ok(Merged::Nothing | Merged::Early) => {}
             Ok(Merged::Changed) => self.document_changed(&delta.key, out),
             Ok(Merged::Resubmitted(again)) => {
                 self.document_changed(&delta.key, out);
