@@ -77,7 +77,7 @@ fn kept_data_is_not_replaced_by_an_empty_or_older_volume() {
     for placements in [&[SECOND][..], &[FIRST, BOTH, SECOND]] {
         let mut hosts = after(placements);
         down(&mut hosts, true);
-        assert!(hint(hosts.up(&placed(FIRST))).contains("`n2`"));
+        assert!(hint(hosts.up(&placed(FIRST))).contains("--from n2"));
         assert_eq!(hosts.up(&placed(SECOND)).unwrap(), ["shop-db-0: shop-db-0/data"]);
     }
 }
@@ -99,13 +99,14 @@ fn a_part_without_nodes_gets_one_of_several_copies_only_by_a_choice() {
 
 #[test]
 fn an_automatic_rollback_does_not_choose_among_copies() {
-    let mut hosts = after(&[""]);
+    let mut hosts = labeled();
+    hosts.up(&placed(&on_disk("n1"))).unwrap();
     hosts.up(&placed(&format!("{BOTH} health: {{tcp: {{port: 80}}, retries: 1}},"))).unwrap();
     for _ in 0..4 {
         hosts.run();
     }
     let outcomes = outcomes(&hosts.0[0].node);
-    assert!(matches!(outcomes[..], [_, AppOutcome::RolledBack(_), _]), "{outcomes:?}");
+    assert!(matches!(outcomes[..], [_, AppOutcome::RolledBack(_), AppOutcome::Healthy]), "{outcomes:?}");
     assert_eq!(nodes(&hosts), ["n1", "n2"]);
 }
 
@@ -120,6 +121,19 @@ fn constraints_cannot_exclude_the_node_of_a_volume() {
 
     unlabel(&mut hosts, "n1");
     assert_eq!(roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap_err().code, RefusalCode::Conflict);
+}
+
+#[test]
+fn a_part_for_all_nodes_keeps_a_node_with_its_data() {
+    for all in ["nodes: [{name: all}],".to_owned(), format!("{SCHEDULE} cronScope: node,")] {
+        for first in [FIRST.to_owned(), "nodes: [{name: all}],".to_owned() + &on_disk("n1")] {
+            let mut hosts = labeled();
+            hosts.up(&placed(&first)).unwrap();
+            hint(hosts.up(&placed(&(on_disk("n2") + &all))));
+            hosts.up(&placed(&all)).unwrap();
+            hosts.up(&placed(&(on_disk("n1") + &all))).unwrap();
+        }
+    }
 }
 
 #[test]
@@ -141,5 +155,7 @@ fn a_rollback_does_not_exclude_the_node_of_a_shared_volume() {
     hosts.up(&shared(&on_disk("n1"))).unwrap();
     hosts.up(&shared("")).unwrap();
     unlabel(&mut hosts, "n1");
+    assert_eq!(roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap_err().code, RefusalCode::Conflict);
+    down(&mut hosts, false);
     assert_eq!(roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap_err().code, RefusalCode::Conflict);
 }

@@ -167,6 +167,7 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     let sources: Vec<Source> = volumes.map(|(_, held)| of(&held.id.name)).collect();
     let (Some(from), Some(name), false) = (&current.0, &current.1, sources.is_empty()) else {
         let hint = match cluster.volumes_in_use(service).any(|(_, held)| held.id.instance == *instance) {
+            true if current.0.is_some() => "they are on another node; see `narun volume list`",
             true => "it has not written to its volumes, so they do not bind it; `nodes` chooses its node",
             false => "volumes are created when the instance first starts; see `narun volume list`",
         };
@@ -342,7 +343,7 @@ impl ClusterState {
             let best = self.destinations(service, (instance.index, *from), sources).first().copied();
             return best.ok_or_else(|| {
                 Refusal::conflict(format!("no other node can run `{instance}`"))
-                    .hint("`--node NAME` reports what a node lacks")
+                    .hint(format!("`narun volume move {instance} --node NAME` reports what a node lacks"))
             });
         };
         let node = self.member(name)?.key;

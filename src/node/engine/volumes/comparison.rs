@@ -251,8 +251,9 @@ impl Comparison<'_> {
             if let Some(to) = nodes.first().filter(|_| nodes.iter().all(|node| !copies.contains(&(node, id)))) {
                 let (left, to) = (cluster.shown(left), cluster.shown(to));
                 let text = format!("the data of `{id}` is on `{left}`, so it would start empty on `{to}`");
+                let stay = if named.is_empty() { String::new() } else { format!("name `{left}` in `nodes`, or ") };
                 let hint = format!(
-                    "copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {left}`"
+                    "{stay}copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {left}`"
                 );
                 return Err(Refusal::conflict(text).hint(hint));
             }

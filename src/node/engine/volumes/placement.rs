@@ -7,6 +7,7 @@ use narun_core::feature::Feature;
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::refusal::Refusal;
 use narun_crdt::roster::HeldVolume;
+use narun_spec::app::owner_name;
 use narun_spec::{NamedPlace, Place, Placement, ServiceSpec, Volume};
 
 use super::is_per_node;
@@ -47,12 +48,16 @@ impl ClusterState {
         self.check_constraints(spec, &before)
     }
 
-    /// The specification for an automatic rollback, which cannot be refused. It keeps the current placement if its own
-    /// would part an instance from its data.
+    /// The specification for an automatic rollback, which cannot be refused. It keeps the current placement and
+    /// constraints if its own would part an instance from its data.
     pub(crate) fn placed_with_volumes(&self, spec: ServiceSpec) -> ServiceSpec {
         let before = self.inherited(&spec, self.origin_of(&spec.name));
         let parted = before.filter(|before| self.check_placement(&spec, before).is_err());
-        parted.and_then(|before| spec.with_placement(before.spec.placement.clone()).ok()).unwrap_or(spec)
+        let kept = parted.and_then(|Inherited { spec: current, .. }| {
+            let constrained = ServiceSpec { constraints: current.constraints.clone(), ..spec.clone() };
+            constrained.with_placement(current.placement.clone()).ok()
+        });
+        kept.unwrap_or(spec)
     }
 
     fn inherited(&self, next: &ServiceSpec, origin: u32) -> Option<Inherited<'_>> {
@@ -69,23 +74,35 @@ impl ClusterState {
         };
         let used = match (&spec.placement, service) {
             (Placement::Named(places), _) => &held & &self.named_positions(places),
-            (_, Some(service)) if !is_per_node(&spec) => {
+            _ if is_per_node(&spec) => {
+                held.iter().filter(|it| self.unmet_constraint(&spec, &it.node).is_none()).copied().collect()
+            }
+            (_, Some(service)) => {
                 let homes = self.reported_homes(service);
                 let at_home = |it: &Position| Some(Position { node: *homes.get(&it.index)?, ..*it });
                 held.iter().map(|it| at_home(it).filter(|home| held.contains(home)).unwrap_or(*it)).collect()
             }
-            _ => held.clone(),
+            (_, None) => held.clone(),
         };
         Some(Inherited { service, spec, held, used })
     }
 
-    /// The positions that a specification gives its instances. Where narun chooses the nodes, those in `held`.
-    fn wanted_positions(&self, spec: &ServiceSpec, held: &BTreeSet<Position>) -> BTreeSet<Position> {
-        match &spec.placement {
-            Placement::Named(places) => self.named_positions(places),
-            Placement::EachNode { replicas } => held.iter().flat_map(|it| positions(it.node, *replicas)).collect(),
-            Placement::Cluster { replicas } => held.iter().filter(|it| it.index < *replicas).copied().collect(),
+    /// The positions that a specification gives its instances. Where narun chooses the nodes, those with volumes.
+    fn wanted_positions(&self, spec: &ServiceSpec, Inherited { held, used, .. }: &Inherited<'_>) -> BTreeSet<Position> {
+        let replicas = match &spec.placement {
+            Placement::Named(places) => return self.named_positions(places),
+            Placement::EachNode { replicas } | Placement::Cluster { replicas } => *replicas,
+        };
+        if !is_per_node(spec) {
+            return held.iter().filter(|it| it.index < replicas).copied().collect();
         }
+        let fits = |node: &NodeKey| self.unmet_constraint(spec, node).is_none();
+        // A node that has no volumes yet replaces none, unless no node with data remains.
+        let nodes: Vec<NodeKey> = match used.iter().any(|it| fits(&it.node)) {
+            true => held.iter().map(|it| it.node).collect(),
+            false => self.nodes.members().values().filter(|it| it.role.carries_work()).map(|it| it.key).collect(),
+        };
+        nodes.into_iter().filter(fits).flat_map(|node| positions(node, replicas)).collect()
     }
 
     fn named_positions(&self, places: &[NamedPlace]) -> BTreeSet<Position> {
@@ -101,8 +118,8 @@ impl ClusterState {
             return Ok(());
         }
         let Inherited { held, used, .. } = before;
-        let wanted = self.wanted_positions(spec, held);
-        let is_chosen = |spec: &ServiceSpec| matches!(spec.placement, Placement::Cluster { .. });
+        let wanted = self.wanted_positions(spec, before);
+        let is_chosen = |spec: &ServiceSpec| matches!(spec.placement, Placement::Cluster { .. }) && !is_per_node(spec);
         let has_same_nodes = spec.placement == before.spec.placement || (is_chosen(spec) && is_chosen(&before.spec));
         // If indices count per node, one node can scale down and another up without any data changing its instance.
         let is_global = !is_per_node(&before.spec);
@@ -153,7 +170,10 @@ impl ClusterState {
         let text = format!("`{instance}` has volumes on `{from}`, and would start with {which} ones on `{to}`");
         let movement = format!("`narun volume move {instance} --from {from} --node {to}` moves them");
         Refusal::conflict(text).hint(match before.service {
-            None => format!("bring `{name}` back on `{from}`, and then {movement}; {deletion}"),
+            None => format!("deploy or restore `{name}` as it was, and then {movement}; {deletion}"),
+            Some(_) if is_per_node(&before.spec) && !matches!(before.spec.placement, Placement::Named(_)) => {
+                format!("first name only `{from}` in `nodes`, and then {movement}; {deletion}")
+            }
             Some(_) if before.used.len() > 1 => format!("{movement}; {deletion}"),
             Some(_) => format!("name `{from}` in `nodes` to leave them there; {movement}; {deletion}"),
         })
@@ -168,30 +188,32 @@ impl ClusterState {
                 && before.service.is_none_or(|_| self.unmet_constraint(&before.spec, node).is_none())
         };
         let mut homes = self.remaining_homes(spec, before).into_iter().filter(|(_, home)| is_usable(&home.node));
-        let Some(((owner, home), unmet)) = homes.find_map(|it| Some(it).zip(self.unmet_constraint(spec, &it.1.node)))
-        else {
-            return Ok(());
-        };
+        let excluded = homes.find_map(|(owner, home)| Some((owner, home, self.unmet_constraint(spec, &home.node)?)));
+        let Some((owner, home, unmet)) = excluded else { return Ok(()) };
         let (instance, node) = (format!("{owner}-{}", home.index), self.shown(&home.node));
         let text = format!("node `{node}` has the volumes of `{instance}`, and does not meet the constraint `{unmet}`");
         Err(Refusal::conflict(text).hint(moving_hint(&instance)))
     }
 
     /// The volumes in use that bind the instances of the next revision, each with the service that owns it.
-    fn remaining_homes<'a>(
-        &'a self,
-        spec: &'a ServiceSpec,
-        before: &Inherited<'a>,
-    ) -> Vec<(&'a ServiceName, Position)> {
+    fn remaining_homes(&self, spec: &ServiceSpec, before: &Inherited<'_>) -> Vec<(ServiceName, Position)> {
         let is_continued =
             |new: &Volume| new.renamed_from.is_some() || before.spec.volumes.iter().any(|old| old.name == new.name);
         let has_own = !is_per_node(spec) && spec.volumes.iter().any(is_continued);
-        let own = (&before.used & &self.wanted_positions(spec, &before.held)).into_iter().filter(|_| has_own);
-        let owner = before.service.filter(|_| spec.shares_volumes()).and_then(|service| self.owner_for(service));
+        let own = (&before.used & &self.wanted_positions(spec, before)).into_iter().filter(|_| has_own);
+        let owner = match before.service.filter(|_| spec.shares_volumes()) {
+            Some(service) => self.owner_for(service).map(|owner| owner.current.spec.clone()),
+            // The owner of a deleted part has usually been deleted with it.
+            None => {
+                let app = self.apps.part_of(&spec.name).filter(|_| spec.shares_volumes());
+                app.and_then(|of| self.last_volumes(&owner_name(&of.app)?)).map(|(_, owner)| owner)
+            }
+        };
         let shared = owner.and_then(|owner| {
-            Some((&owner.name, Position { index: 0, node: self.nodes.by_name(owner.home_name()?)?.key }))
+            let node = self.nodes.by_name(owner.named_nodes().next()?)?.key;
+            Some((owner.name.clone(), Position { index: 0, node }))
         });
-        own.map(|home| (&spec.name, home)).chain(shared).collect()
+        own.map(|home| (spec.name.clone(), home)).chain(shared).collect()
     }
 }
 
