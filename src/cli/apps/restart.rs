@@ -18,7 +18,8 @@ use crate::deploy::wait::WaitArgs;
 /// Restart the services of an app
 ///
 /// Restarts each running part like `narun service restart`, including databases. Schedules, stopped parts and parts
-/// with `restart: never` are left alone, and `preDeploy` does not run. JSON keys: app, parts (service, revision).
+/// with `restart: never` are left alone, and only a failed `preDeploy` runs again. JSON keys: app, parts (service,
+/// revision).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun app restart shop --wait\n  narun app restart")]
 pub(crate) struct Restart {

@@ -196,7 +196,10 @@ impl ClusterState {
             replaces,
             notes: self.changed_secrets(part, restored).collect(),
         };
-        if let Some(service) = self.in_line(part).filter(|it| undone(it, part.stamp).is_none() && !is_restored) {
+        // Users roll back again after fixing the cause of a failure.
+        let is_retried = |service: &Service| !how.is_automatic && self.has_pre_deploy_failed(service);
+        let is_in_effect = |it: &&Service| undone(it, part.stamp).is_none() && !is_restored && !is_retried(it);
+        if let Some(service) = self.in_line(part).filter(is_in_effect) {
             return Ok(planned((*service.current.spec).clone(), None, PartChange::Unchanged, false));
         }
         let earlier = self.revision_for(part).ok_or_else(|| {
@@ -228,7 +231,7 @@ impl ClusterState {
         let outlives_restart = how.is_automatic
             && earlier.launch_hash != current.launch_hash
             && reported.any(|one| one.ready && one.launch_hash == earlier.launch_hash);
-        let is_same = content == current.content_hash && !outlives_restart;
+        let is_same = content == current.content_hash && !outlives_restart && !is_retried(service);
         let generation = match is_same {
             // A restart since then is no reason to replace instances.
             true => current.revision.generation,
@@ -240,7 +243,7 @@ impl ClusterState {
         let draft = Draft { generation, stopped: current.revision.stopped, reloads: reloads(service), ..draft };
         let change = if is_same && spec == *current.spec { PartChange::Unchanged } else { PartChange::Changed };
         let mut planned = planned(spec, Some(draft), change, service.wants_instances() && !is_same);
-        if planned.spec.placement != wanted.placement {
+        if planned.spec != wanted {
             planned.notes.push(format!("`{name}` keeps its nodes, because they have its volumes"));
         }
         // Instances that keep running also keep their values, which the next `up` need not roll out again.

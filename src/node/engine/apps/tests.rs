@@ -283,8 +283,10 @@ fn a_failed_pre_deploy_runs_again_in_each_rollback_to_its_revision() {
     up(&mut cluster.node, request("bad", SHOP)).unwrap();
     assert_eq!(run(&mut cluster), ["migrate-bad"]);
     for _ in 0..2 {
-        roll_back(&mut cluster.node, Some(2), &[]).unwrap();
-        assert_eq!(run(&mut cluster), ["migrate-bad"]);
+        for _ in 0..2 {
+            roll_back(&mut cluster.node, Some(2), &[]).unwrap();
+            assert_eq!(run(&mut cluster), ["migrate-bad"]);
+        }
         cluster.node.request(Request::Restart { service: name("shop-web") }).unwrap();
         assert_eq!(run(&mut cluster), ["migrate-bad"]);
         roll_back(&mut cluster.node, Some(1), &[]).unwrap();

@@ -36,7 +36,8 @@ impl Editor<'_> {
         let service = self.cluster().existing(name)?;
         self.cluster().check_standalone(name)?;
         let earlier = self.cluster().rollback_target(service, number)?;
-        if earlier.spec == service.current.spec && runs_the_same(earlier, &service.current) {
+        let is_same = earlier.spec == service.current.spec && runs_the_same(earlier, &service.current);
+        if is_same && !self.cluster().has_pre_deploy_failed(service) {
             return Ok(unchanged(service));
         }
         let earlier = earlier.clone();

@@ -208,6 +208,10 @@ fn a_failed_command_runs_again_in_a_rollback_to_its_revision() {
     cluster.node.deploy(&version("v2")).unwrap();
     assert_eq!(commands(&mut cluster), ["v2"]);
     cluster.node.request(UserRequest::RollBack { service: name("web"), revision: Some(1) }).unwrap();
+    let run = settled(&mut cluster)[0].1;
+    cluster.end(run, 1);
+    assert_eq!(commands(&mut cluster), [""; 0]);
+    cluster.node.request(UserRequest::RollBack { service: name("web"), revision: Some(1) }).unwrap();
     assert_eq!(commands(&mut cluster), ["v1"]);
 }
 
