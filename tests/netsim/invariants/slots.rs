@@ -207,7 +207,12 @@ impl Audit<'_> {
         if !is_wrong && behind > backlog + BEHIND_MAX + Duration::from_secs(self.spec.every) {
             return Err(format!("its slots are decided up to {}, {behind:?} ago", self.account.cursor));
         }
-        match self.account.runs.iter().find(|run| run.end.is_none() && now.since(run.scheduled) > OPEN_MAX) {
+        // A request has no deadline: it waits for a majority, and then for the slots that are due.
+        let began = |run: &Run| match run.trigger {
+            Trigger::Asked(_) => run.started.unwrap_or(run.scheduled),
+            Trigger::Slot(_) => run.scheduled,
+        };
+        match self.account.runs.iter().find(|run| run.end.is_none() && now.since(began(run)) > OPEN_MAX) {
             Some(run) if !is_wrong => Err(format!("an old run is open: {run:?}")),
             _ => Ok(()),
         }
