@@ -39,6 +39,8 @@ struct Store {
     revision: Option<String>,
     /// The hosts that have listed the last copy, or that release and the instance on its host.
     known_to: BTreeSet<usize>,
+    /// Whether a revision has dropped this volume of an image before a scan had found its first rows.
+    is_dropped_unseen: bool,
 }
 
 #[derive(Default)]
@@ -111,7 +113,8 @@ impl Data {
             }
             copies.push(copy);
             let (mark, revision) = (run.mark(), first_revision(world, run));
-            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark, revision, known_to });
+            let (volume, is_dropped_unseen) = (given.id.clone(), false);
+            self.stores.insert(key, Store { rows, volume, copies, rival, mark, revision, known_to, is_dropped_unseen });
         }
     }
 
@@ -155,7 +158,7 @@ impl Data {
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
         }
-        for Store { volume, copies, mark, revision, known_to, .. } in self.stores.values_mut() {
+        for Store { volume, copies, mark, revision, known_to, is_dropped_unseen, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
             let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
@@ -173,6 +176,14 @@ impl Data {
                             revision.as_ref().map_or_else(|| mark_in(&it.spec.args) == *mark, |id| it.id == *id)
                         }))
             }));
+            let has_dropped = |host: usize| {
+                world.view(host).service(volume.instance.service.as_str()).is_some_and(|service| {
+                    service.history.iter().any(|it| Some(&it.id) == revision.as_ref())
+                        && service.current.spec.volumes.iter().all(|it| it.name != volume.name)
+                })
+            };
+            *is_dropped_unseen |= is_of_image(&volume.name)
+                && world.up().into_iter().filter(|host| !known_to.contains(host)).any(has_dropped);
         }
         for (id, Split { hosts, counts, is_reported }) in &mut self.split {
             let has_rows = |host: &usize| {
@@ -243,7 +254,7 @@ fn judge_empty(
     let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));
     // A volume that is declared again is a new one, for which nothing fails over.
     let fails_over = release.spec.failover.is_some() && !was_dropped && world.runs(run.host) && has_snapshot();
-    if was_asked || has_moved || was_warned || (was_left && !fails_over) {
+    if was_asked || has_moved || was_warned || (is_replaced && store.is_dropped_unseen) || (was_left && !fails_over) {
         return Ok(());
     }
     let has_vanished = history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
