@@ -177,10 +177,12 @@ impl Data {
                         }))
             }));
             let has_dropped = |host: usize| {
-                world.view(host).service(volume.instance.service.as_str()).is_some_and(|service| {
-                    service.history.iter().any(|it| Some(&it.id) == revision.as_ref())
-                        && service.current.spec.volumes.iter().all(|it| it.name != volume.name)
-                })
+                let view = world.view(host);
+                let service = view.service(volume.instance.service.as_str());
+                // The revision of a shared volume's program belongs to another service.
+                let has_known = Some(world.hosts[host].key) == home
+                    || service.is_some_and(|it| it.history.iter().any(|it| Some(&it.id) == revision.as_ref()));
+                has_known && service.is_some_and(|it| it.current.spec.volumes.iter().all(|it| it.name != volume.name))
             };
             *is_dropped_unseen |= is_of_image(&volume.name)
                 && world.up().into_iter().filter(|host| !known_to.contains(host)).any(has_dropped);
