@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use narun_core::time::Wall;
 use narun_ledger::command::CronKey;
+use narun_ledger::leader::SINGLETON_TTL;
+use narun_ledger::machine::ORPHAN_GRACE;
 use narun_ledger::question::{Account, Answer, Question};
 use narun_ledger::run::{GapReason, Run, RunStatus, Trigger};
 use narun_ledger::time::Slot;
@@ -29,6 +31,9 @@ const TROUBLE: Duration = Duration::from_secs(10);
 
 /// How long a follower may take to learn of a granted claim. An idle leader's heartbeats are far more frequent.
 const TOLD_WITHIN: Duration = Duration::from_millis(500);
+
+/// How long after its node fails a run is lost: the longest session, the grace period, and time to notice both.
+const LOST_WITHIN: Duration = SINGLETON_TTL.saturating_add(ORPHAN_GRACE).saturating_add(Duration::from_secs(1));
 
 /// A deployed cron spec.
 #[derive(Clone, Debug)]
@@ -226,11 +231,22 @@ impl Audit<'_> {
         }
     }
 
-    /// Whether the policy is `skip`, and the run of an earlier slot has ended after this slot was due.
-    fn was_blocked(&self, slot: Slot) -> bool {
+    /// Whether the policy is `skip`, and the run of an earlier slot has ended after this slot was due, or may have
+    /// ended unnoticed until the slot's deadline.
+    fn was_blocked(&self, slot: Slot, deadline: Duration) -> bool {
         let skips = self.spec.deployment.cron.as_ref().is_some_and(|cron| cron.policy.concurrency == Concurrency::Skip);
         let is_open = |run: &Run| run.end.as_ref().is_none_or(|end| end.at > slot.wall());
-        skips && self.account.runs.iter().any(|run| run.scheduled < slot.wall() && is_open(run))
+        let blocks = |run: &Run| is_open(run) || self.may_be_unreported(run, slot.wall().plus(deadline));
+        skips && self.account.runs.iter().any(|run| run.scheduled < slot.wall() && blocks(run))
+    }
+
+    /// Whether a run's node had a fault during it, and the ledger may still have waited for its report at `moment`.
+    fn may_be_unreported(&self, run: &Run, moment: Wall) -> bool {
+        let (Trigger::Slot(slot), Some(end)) = (run.trigger, &run.end) else { return false };
+        let host = self.world.hosts.iter().position(|host| Some(host.key) == run.node);
+        let until = end.at.since(slot.wall()) + TOLD_WITHIN;
+        moment.since(end.at) <= LOST_WITHIN
+            && !self.world.calm.was(&self.spec.deployment.service, slot, host, Duration::ZERO, until)
     }
 
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
@@ -265,7 +281,7 @@ impl Audit<'_> {
                 tally.missed += 1;
                 // A slot behind a backlog may miss its deadline without any fault.
                 let may_have_left = self.host.is_some_and(|host| self.spec.leavers.contains(&host));
-                let is_due = self.backlog().is_none() && !self.was_blocked(slot) && !may_have_left;
+                let is_due = self.backlog().is_none() && !self.was_blocked(slot, deadline) && !may_have_left;
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());
                 }
