@@ -47,7 +47,7 @@ pub(crate) struct Spec {
     pub(crate) is_suspended: bool,
     /// Whether a node may have been ineligible for a while, during which it has no slots of its own.
     pub(crate) had_drains: bool,
-    /// The hosts that have tried to leave. Each starts no runs until that is refused.
+    /// The hosts that have tried to leave, or have taken long to shut down. They start no runs meanwhile.
     pub(crate) leavers: BTreeSet<usize>,
 }
 

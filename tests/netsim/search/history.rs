@@ -64,7 +64,7 @@ pub(super) struct History {
     /// The hosts that have asked to join, and those whose departure has no known outcome.
     pub(super) joining: BTreeSet<usize>,
     pub(super) departing: BTreeSet<usize>,
-    /// The hosts that users have asked to leave.
+    /// The hosts that users have asked to leave, or that have taken long to shut down.
     pub(super) leavers: BTreeSet<usize>,
     /// Whether any departure has started.
     pub(super) has_tried_departure: bool,

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use narun_core::ids::BlobHash;
 use narun_core::image::Image;
@@ -14,6 +17,9 @@ use narun_engine::upgrades::{NewUpgrade, UpgradeRequest};
 
 use crate::search::history::Chore;
 use crate::search::user::User;
+
+/// How long a real node waits for its shutdown drain. A simulated one waits longer, and starts no runs meanwhile.
+const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn drain(mut user: User) -> Option<()> {
     let node = user.any_node();
@@ -53,7 +59,11 @@ pub(super) async fn set_ingress(mut user: User) -> Option<()> {
 pub(super) async fn reboot(mut user: User) -> Option<()> {
     user.token = None;
     if user.dares(0.5) {
+        let asked = Instant::now();
         user.send(Request::DrainForShutdown).await;
+        if asked.elapsed() > TAKEN_OVER_WITHIN {
+            user.with_history(|history| history.leavers.insert(user.host));
+        }
     }
     let ended = user.ask(Request::End).await;
     user.with_history(|history| history.chores.push(Chore::Reboot(user.host)));
