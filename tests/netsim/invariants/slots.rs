@@ -32,8 +32,9 @@ const TROUBLE: Duration = Duration::from_secs(10);
 /// How long a follower may take to learn of a granted claim. An idle leader's heartbeats are far more frequent.
 const TOLD_WITHIN: Duration = Duration::from_millis(500);
 
-/// How long after its node fails a run is lost: the longest session, the grace period, and time to notice both.
-const LOST_WITHIN: Duration = SINGLETON_TTL.saturating_add(ORPHAN_GRACE).saturating_add(Duration::from_secs(1));
+/// How long a healthy quorum takes to give up the run of a failed node: four seconds for an election, the longest
+/// session, the grace period, and a second to notice their ends.
+const LOST_WITHIN: Duration = SINGLETON_TTL.saturating_add(ORPHAN_GRACE).saturating_add(Duration::from_secs(4 + 1));
 
 /// A deployed cron spec.
 #[derive(Clone, Debug)]
@@ -236,17 +237,21 @@ impl Audit<'_> {
     fn was_blocked(&self, slot: Slot, deadline: Duration) -> bool {
         let skips = self.spec.deployment.cron.as_ref().is_some_and(|cron| cron.policy.concurrency == Concurrency::Skip);
         let is_open = |run: &Run| run.end.as_ref().is_none_or(|end| end.at > slot.wall());
-        let blocks = |run: &Run| is_open(run) || self.may_be_unreported(run, slot.wall().plus(deadline));
-        skips && self.account.runs.iter().any(|run| run.scheduled < slot.wall() && blocks(run))
+        let earlier = || self.account.runs.iter().filter(|run| run.scheduled < slot.wall());
+        let last = earlier().filter(|run| matches!(run.trigger, Trigger::Slot(_))).max_by_key(|run| run.scheduled);
+        skips && (earlier().any(is_open) || last.is_some_and(|run| self.may_be_unreported(run, slot, deadline)))
     }
 
-    /// Whether a run's node had a fault during it, and the ledger may still have waited for its report at `moment`.
-    fn may_be_unreported(&self, run: &Run, moment: Wall) -> bool {
+    /// Whether a run's node had a fault during it, and the ledger may have waited for its report until the deadline of
+    /// a later slot. That wait counts only while there is a quorum.
+    fn may_be_unreported(&self, run: &Run, later: Slot, deadline: Duration) -> bool {
         let (Trigger::Slot(slot), Some(end)) = (run.trigger, &run.end) else { return false };
+        let (calm, service) = (&self.world.calm, &self.spec.deployment.service);
         let host = self.world.hosts.iter().position(|host| Some(host.key) == run.node);
-        let until = end.at.since(slot.wall()) + TOLD_WITHIN;
-        moment.since(end.at) <= LOST_WITHIN
-            && !self.world.calm.was(&self.spec.deployment.service, slot, host, Duration::ZERO, until)
+        let had_fault = !calm.was(service, slot, host, Duration::ZERO, end.at.since(slot.wall()) + TOLD_WITHIN);
+        let has_waited = later.wall().plus(deadline).since(end.at) > LOST_WITHIN
+            && calm.was(service, later, None, LOST_WITHIN.saturating_sub(deadline), deadline);
+        had_fault && !has_waited
     }
 
     fn stamps(&self) -> impl Iterator<Item = Stamp> {
