@@ -65,7 +65,8 @@ impl Call {
         let (verb, rest) = parts.next().expect("a first part");
         let clauses: Vec<(String, String)> = parts.collect();
         for (name, _) in &clauses {
-            let known = ["on", "save", "until", "same", "depth", "input", "as", "websocket", "serves", "ends"];
+            let known =
+                ["on", "save", "until", "same", "depth", "varies", "input", "as", "websocket", "serves", "ends"];
             assert!(known.contains(&name.as_str()), "line {line}: unknown clause `{name}`");
         }
         let (needs_0_13, may_fail) = (marks.contains('+'), marks.contains('!'));

@@ -61,6 +61,21 @@ fn calls_have_the_results_of_0_12_1() {
     });
 }
 
+/// `status` omits the counters that are zero, so two clusters of the same version can report different keys.
+#[test]
+fn network_counters_may_differ_between_clusters() {
+    let outcome = |rest: &str| Outcome::new(0, format!(r#"{{"ledger": {{"leader": "n1"}}{rest}}}"#).as_bytes(), b"");
+    let released = outcome(r#", "network": {"messages_unconnected": 1}"#);
+    let mut calls = List::read().calls;
+    calls.retain(|call| !call.may_fail && (call.is_of_command("status") || call.is_of_operation("GET", "/v1/status")));
+    assert!(!calls.is_empty());
+    for call in calls {
+        for (rest, count) in [(r#", "network": {}"#, 0), (r#", "network": []"#, 1), ("", 1)] {
+            assert_eq!(judge(&call, "0.13.0", &released, &outcome(rest)).len(), count, "line {}: {rest}", call.line);
+        }
+    }
+}
+
 /// Compares a release with one cluster of this version for each name and value of `compat.release`.
 fn compare(dir: &Path, list: &List, released: PathBuf, comparisons: &[(&str, Option<&'static str>)]) {
     let mut sides = vec![Side::new(dir, 1, released.clone(), None, list)];
@@ -100,7 +115,8 @@ fn judge(call: &Call, comparison: &str, released: &Outcome, ours: &Outcome) -> V
     if released.code == ours.code {
         let depth = call.clause("depth").map_or(usize::MAX, |depth| depth.parse().expect("a number"));
         let lost = Shape::of(&released.values).lost_in(&Shape::of(&ours.values), call.is_repeatable());
-        differences.extend(lost.into_iter().filter(|path| path.matches('/').count() <= depth));
+        let varies = |path: &str| call.clauses("varies").any(|parent| path.starts_with(&format!("{parent}/")));
+        differences.extend(lost.into_iter().filter(|path| path.matches('/').count() <= depth && !varies(path)));
         differences.extend(call.clauses("same").filter(|path| released.at(path) != ours.at(path)).map(str::to_owned));
     } else {
         differences.insert("code".to_owned());
