@@ -320,6 +320,31 @@ fn a_volume_that_is_declared_again_during_a_failover_does_not_start_empty() {
 }
 
 #[test]
+fn a_volume_that_is_dropped_and_declared_again_during_a_move_keeps_its_data() {
+    with_backups("a_volume_that_is_dropped_and_declared_again", "0 0 1 1 *", None, async |world, home, other| {
+        let volumes = world.view(other).service("db").unwrap().current.spec.volumes.clone();
+        let without = || Deployment { volumes: volumes.clone(), ..Deployment::new("db", "m2", anywhere(1)) };
+        deployed(world, other, without().volume("wal")).await;
+        at_rest(world, &[]).await;
+        let wal = world.hosts[home].keeper.volumes().into_iter().find(|id| id.name.as_str() == "wal").unwrap();
+        world.hosts.iter().for_each(|host| *host.staging_delay.lock().unwrap() = Duration::from_secs(5));
+        transfers(world, other, TransferRequest::Move { places: places(), dry_run: false }).await.unwrap();
+        // The last pass begins between the two deploys, and so omits `wal`.
+        for (stage, deployment) in [(Stage::Preloading, without()), (Stage::Loading, without().volume("wal"))] {
+            while transfers(world, other, TransferRequest::List).await.unwrap()[0].stage < stage {
+                world.run_for(Duration::from_millis(20)).await;
+            }
+            deployed(world, other, deployment).await;
+        }
+        watch(world, Duration::from_secs(30), |world| assert!(hosts(world).is_empty())).await;
+        assert_eq!(transfers(world, other, TransferRequest::List).await.unwrap()[0].stage, Stage::Done);
+        assert!(world.hosts[home].keeper.volumes().contains(&wal));
+        let problems = world.view(other).problems.clone();
+        assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::VolumeMissing), "{problems:?}");
+    });
+}
+
+#[test]
 fn a_failover_is_cancelled_if_an_earlier_one_has_finished_behind_a_partition() {
     let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
     with_backups_among(5, "a_failover_is_cancelled", "*/10 * * * * *", failover, async |world, home, other| {

@@ -362,7 +362,8 @@ impl ClusterState {
         let is_newer = done.kind == Kind::Failover || (done.kind == Kind::Restore && !self.is_up(&from));
         let kept_as = is_newer.then_some(self.now.wall);
         let then = service.line().find(|rev| rev.revision.at <= done.started).unwrap_or(&service.current);
-        let declared = then.spec.volumes.iter().map(|volume| &volume.name);
+        // A move chooses its sources again for the last pass, when the service may have dropped a volume.
+        let declared = then.spec.volumes.iter().map(|volume| &volume.name).filter(|_| done.kind != Kind::Move);
         let covered: BTreeSet<_> = declared.chain(done.sources.iter().map(|source| &source.volume)).collect();
         let is_covered =
             |id: &VolumeId| self.renames.other_ids(id).iter().chain([id]).any(|it| covered.contains(&it.name));
