@@ -4,11 +4,12 @@
 //! one path of one instance, whatever the volume and the service are called by now.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::plan::GivenVolume;
 use narun_crdt::notification::{Format, State};
-use narun_engine::view::{InstanceView, VolumeState, VolumeView};
+use narun_engine::view::{InstanceView, View, VolumeState, VolumeView};
 use narun_spec::Placement;
 use narun_spec::image_volumes::is_of_image;
 
@@ -21,6 +22,9 @@ use crate::search::operations::Kind;
 use crate::search::runs::{Run, Runs};
 use crate::volumes::Rows;
 use crate::world::World;
+
+/// How long a node that has started waits to hear from all members before it places new instances.
+const BOOT_GRACE: Duration = Duration::from_secs(10);
 
 /// The role, the index and the path, and the host if several hosts have an instance with that index.
 type StoreKey = (String, u32, String, Option<usize>);
@@ -170,8 +174,9 @@ impl Data {
                 }
                 let service = &volume.instance.service;
                 let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
+                let is_shown = |it: &InstanceView| it.run.is_some() || !may_lack_places(&view, service);
                 view.volumes.iter().any(is_last)
-                    || (view.instances_of(service).iter().any(is_there)
+                    || (view.instances_of(service).iter().any(|it| is_there(it) && is_shown(it))
                         && revisions.any(|it| {
                             revision.as_ref().map_or_else(|| mark_in(&it.spec.args) == *mark, |id| it.id == *id)
                         }))
@@ -221,6 +226,16 @@ impl Data {
         );
         self.dropped.iter().map(judge).chain(split).collect()
     }
+}
+
+/// Whether a service's revision is from a node that had just started, and so may name no node for new instances. A view
+/// then lists an unreported instance where its own node would place it.
+fn may_lack_places(view: &View, service: &ServiceName) -> bool {
+    view.service(service.as_str()).is_some_and(|service| {
+        let (author, at) = (&service.current.author, service.current.at);
+        let started = view.nodes.iter().find(|node| node.name.as_str() == author).and_then(|node| node.started_at);
+        started.is_some_and(|started| started <= at && at.since(started) < BOOT_GRACE)
+    })
 }
 
 /// The ID of the oldest revision with the release of a run, among those of its node. `None` if the node is down.
