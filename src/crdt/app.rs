@@ -87,6 +87,9 @@ pub struct AppRevision {
     /// The first line of the commit's message.
     #[n(18)]
     pub message: Option<String>,
+    /// The unchanged parts that were still waiting to start what an earlier revision had given them.
+    #[cbor(n(19), default, skip_if = "Vec::is_empty")]
+    pub waiting: Vec<ServiceName>,
 }
 
 /// A service or schedule in an app's revision.

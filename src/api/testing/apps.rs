@@ -53,6 +53,7 @@ pub fn app_revision(number: u32, outcome: AppOutcome) -> AppRevisionView {
         secrets: Default::default(),
         follows_failure: None,
         notes: Vec::new(),
+        waiting: Vec::new(),
     };
     AppRevisionView { id: RevisionId { number, hash: [0; 4] }, revision: revision.into(), outcome }
 }

@@ -16,6 +16,7 @@ use narun_spec::app::{Dependencies, needed_by, owner_name};
 use super::{App, AppRev, Apps, stamp_of, undone};
 use crate::ClusterState;
 use crate::services::{Rev, Service};
+use crate::view::RevisionHealth;
 
 impl Apps {
     /// Why a service may not start its current revision or run its `preDeploy`.
@@ -51,6 +52,15 @@ impl ClusterState {
             started.is_some_and(|rev| rev.content_hash == service.current.content_hash)
         };
         (!self.started(service).any(has_content)).then_some(hold)
+    }
+
+    /// Whether a part has not run its current revision, and waits for another part or for its own `preDeploy`.
+    pub(super) fn is_waiting_part(&self, name: &ServiceName) -> bool {
+        self.services.get(name).filter(|service| service.wants_instances()).is_some_and(|service| {
+            let lacks_command = !service.current.spec.pre_deploy.is_empty() && !self.is_pre_deployed(service);
+            (lacks_command || self.apps.hold(name).is_some())
+                && self.outcomes(service).health(&service.current) != Some(RevisionHealth::Healthy)
+        })
     }
 
     /// What a part waits for among the others.

@@ -260,6 +260,8 @@ impl Editor<'_> {
             Some(RolloutState::Failed(failure)) => Some(failure),
             _ => None,
         };
+        let unchanged = planned.iter().filter(|it| it.draft.is_none()).map(|it| &it.part.service);
+        let waiting = unchanged.filter(|service| self.cluster().is_waiting_part(service)).cloned().collect();
         // Only this step can fail, at the limit on shared files.
         for file in planned.iter().flat_map(|planned| &planned.files) {
             self.put_file(file.clone(), out)?;
@@ -298,6 +300,7 @@ impl Editor<'_> {
             secrets,
             follows_failure,
             notes,
+            waiting,
         };
         Ok(self.put_revision(&DocKey::app(&app), |number| AppRevision { number, ..revision }.encode(), out))
     }

@@ -352,6 +352,36 @@ fn a_failure_does_not_start_the_parts_of_an_earlier_revision_whose_migration_has
 }
 
 #[test]
+fn a_failure_undoes_the_parts_that_an_earlier_revision_had_changed_but_not_started() {
+    let file = |migration: &str, web: &str, late: &str| {
+        let late =
+            format!("late: {{args: [late-{late}], source: late, dependsOn: [queue], health: {{tcp: {{port: 1}}}}}}");
+        let parts = format!("web: {{args: [web-{web}]}}, queue: {{args: [queue-VERSION], source: queue}}, {late}");
+        format!("preDeploy: [migrate, migrate-{migration}], services: {{{parts}}}")
+    };
+    // The second request replaces the migration, or lets it finish.
+    for migration in ["fixed", "slow"] {
+        let mut shop = Shop::new();
+        shop.deploy("v1", &file("v1", "v1", "v1"), None);
+        shop.up("v2", &file("slow", "v2", "v2"), None);
+        assert_eq!(shop.run_for(10), ["migrate-slow"]);
+        shop.up("v2", &file(migration, "v2", "v3"), None);
+        shop.is_deaf = true;
+        let (run, _) = shop.running.extract_if(.., |_, word| word == "migrate-slow").next().unwrap();
+        shop.cluster.end(run, 0);
+        assert!(shop.run_for(10).contains(&"queue-v2".to_owned()));
+        assert!((0..600).any(|_| {
+            shop.run_for(1);
+            shop.outcomes().contains(&"rolled-back")
+        }));
+        shop.is_deaf = false;
+        shop.run();
+        let running: BTreeSet<&str> = shop.running.values().map(String::as_str).collect();
+        assert_eq!(running, ["late-v1", "queue-v1", "web-v1"].into(), "{migration}");
+    }
+}
+
+#[test]
 fn a_failure_does_not_start_an_added_part_with_a_volume_before_its_migration() {
     let file = |more: &str| {
         let web = "web: {args: [web-VERSION], dependsOn: [queue]}, queue: {args: [queue-VERSION], source: queue}";

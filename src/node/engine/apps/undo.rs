@@ -67,7 +67,7 @@ impl ClusterState {
         let healthy = app.healthy().next();
         let earlier = earlier.take_while(|rev| healthy.is_none_or(|healthy| healthy.id != rev.id));
         let incomplete = earlier.filter(|rev| app.undone_for(rev).is_none()).collect();
-        let past = Past { cluster: self, incomplete, healthy };
+        let past = Past { cluster: self, current: &app.current.revision, incomplete, healthy };
         let is_later = |part: &Part| {
             past.ran(part).is_some_and(|ran| past.in_healthy(part).is_none_or(|it| it.stamp != ran.stamp))
         };
@@ -82,25 +82,13 @@ impl ClusterState {
             return None;
         }
         let mut revision = AppRevision::clone(&last.revision);
-        if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !self.has_run(last, runner)) {
+        if last.revision.parts.iter().any(|runner| runner.has_pre_deploy && !past.has_run(last, runner)) {
             revision.parts = past.before_migration(last);
             revision.retiring.clear();
         } else {
             revision.parts = last.revision.parts.iter().map(|part| past.running(part)).collect();
         }
         Some(AppRev { id: last.id, revision: Arc::new(revision), is_completed: true })
-    }
-
-    /// Whether a part has run with what a revision of its app lists.
-    fn has_run(&self, of: &AppRev, part: &Part) -> bool {
-        let Some((service, rev)) = self.services.get(&part.service).zip(self.revision_for(part)) else { return false };
-        if rev.spec.mode == RunMode::Service {
-            return undone(service, part.stamp).is_none()
-                && self.outcomes(service).health(&rev) == Some(RevisionHealth::Healthy);
-        }
-        // A schedule waits only for the app's `preDeploy`.
-        let mut runners = of.revision.parts.iter().filter(|other| other.has_pre_deploy && other.name != part.name);
-        runners.all(|runner| self.has_run(of, runner))
     }
 
     /// Whether a part has started a new container image on its data, and has not failed or is still at work. The
@@ -120,6 +108,7 @@ impl ClusterState {
 /// The revisions of an app that its parts may have been running before the current one.
 struct Past<'a> {
     cluster: &'a ClusterState,
+    current: &'a AppRevision,
     /// Those after `healthy` that were not undone, latest first.
     incomplete: Vec<&'a AppRev>,
     healthy: Option<&'a AppRev>,
@@ -134,10 +123,27 @@ impl<'a> Past<'a> {
         self.healthy?.revision.part(&part.service)
     }
 
+    /// Whether a part has run with what a revision lists, other than in the rollout of the current revision.
+    fn has_run(&self, of: &AppRev, part: &Part) -> bool {
+        let Self { cluster, current, .. } = self;
+        let Some((service, rev)) = cluster.services.get(&part.service).zip(cluster.revision_for(part)) else {
+            return false;
+        };
+        if rev.spec.mode == RunMode::Service {
+            let is_kept = current.part(&part.service).is_some_and(|it| it.stamp == part.stamp);
+            return !(is_kept && current.waiting.contains(&part.service))
+                && undone(service, part.stamp).is_none()
+                && cluster.outcomes(service).health(&rev) == Some(RevisionHealth::Healthy);
+        }
+        // A schedule waits only for the app's `preDeploy`.
+        let mut runners = of.revision.parts.iter().filter(|other| other.has_pre_deploy && other.name != part.name);
+        runners.all(|runner| self.has_run(of, runner))
+    }
+
     /// A part's entry in the latest incomplete revision that it has run.
     fn ran(&self, part: &Part) -> Option<&'a Part> {
         let mut entries = self.incomplete.iter().filter_map(|rev| Some((*rev, rev.revision.part(&part.service)?)));
-        entries.find(|(rev, entry)| self.cluster.has_run(rev, entry)).map(|(_, entry)| entry)
+        entries.find(|(rev, entry)| self.has_run(rev, entry)).map(|(_, entry)| entry)
     }
 
     fn served(&self, part: &Part) -> Option<&'a Part> {
