@@ -403,6 +403,7 @@ pub fn revision(number: u32, text: &str) -> RevisionView {
         reason: None,
         like: None,
         origin: 0,
+        placed: Vec::new(),
         status: RevisionStatus::Current,
         launch_hash: BlobHash::of(text.as_bytes()),
         health: None,

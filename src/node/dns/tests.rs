@@ -97,6 +97,7 @@ fn view(addresses: &[&str], name: &str, fields: &str, replicas: u16) -> View {
         reason: None,
         like: None,
         origin: 0,
+        placed: Vec::new(),
         status: RevisionStatus::Current,
         launch_hash: BlobHash::of(b""),
         health: None,

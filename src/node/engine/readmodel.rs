@@ -662,6 +662,7 @@ fn revision_view(rev: &Rev, outcomes: &Outcomes<'_>, failure: Option<&Failure>) 
         reason: rev.revision.reason.clone(),
         like: rev.revision.like,
         origin: rev.revision.origin,
+        placed: rev.revision.places.iter().flat_map(|it| it.destinations()).map(|(index, _)| index).collect(),
         status: rev.status,
         launch_hash: rev.launch_hash,
         health: outcomes.health(rev),

@@ -318,6 +318,8 @@ pub struct RevisionView {
     pub like: Option<u32>,
     /// The revision that recreated the service after a deletion, or 0.
     pub origin: u32,
+    /// The indices of the new or moving instances for which the revision names nodes.
+    pub placed: Vec<u32>,
     pub status: RevisionStatus,
     /// Equal for revisions that the same instances satisfy.
     pub launch_hash: BlobHash,

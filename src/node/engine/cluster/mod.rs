@@ -34,7 +34,7 @@ use crate::view::NodeStatus;
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a starting node waits to hear from a member before it marks the member down.
-pub(crate) const BOOT_GRACE: Duration = Duration::from_secs(10);
+pub const BOOT_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 struct Seen {

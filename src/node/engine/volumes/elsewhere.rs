@@ -3,7 +3,8 @@
 //! A node reports a volume only after it has created it, and may be cut off in between. So an instance stays with a
 //! node that is out of reach if a revision or that node's last report puts it there. Two deploys on the two sides of a
 //! partition can still create one volume each, which is a problem as soon as both are known. So can a revision from a
-//! node that has not heard from all members since its start, because it names no node for new instances.
+//! node that has not heard from all members since its start, because it names no node for new instances. If it
+//! chose among the members heard so far, a deploy right after a start would bind all instances to that node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,11 +4,11 @@
 //! one path of one instance, whatever the volume and the service are called by now.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_core::plan::GivenVolume;
 use narun_crdt::notification::{Format, State};
+use narun_engine::cluster::BOOT_GRACE;
 use narun_engine::view::{InstanceView, View, VolumeState, VolumeView};
 use narun_spec::Placement;
 use narun_spec::image_volumes::is_of_image;
@@ -22,9 +22,6 @@ use crate::search::operations::Kind;
 use crate::search::runs::{Run, Runs};
 use crate::volumes::Rows;
 use crate::world::World;
-
-/// How long a node that has started waits to hear from all members before it places new instances.
-const BOOT_GRACE: Duration = Duration::from_secs(10);
 
 /// The role, the index and the path, and the host if several hosts have an instance with that index.
 type StoreKey = (String, u32, String, Option<usize>);
@@ -174,7 +171,7 @@ impl Data {
                 }
                 let service = &volume.instance.service;
                 let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
-                let is_shown = |it: &InstanceView| it.run.is_some() || !may_lack_places(&view, service);
+                let is_shown = |it: &InstanceView| it.run.is_some() || !lacks_place(&view, service, it.index);
                 view.volumes.iter().any(is_last)
                     || (view.instances_of(service).iter().any(|it| is_there(it) && is_shown(it))
                         && revisions.any(|it| {
@@ -228,13 +225,15 @@ impl Data {
     }
 }
 
-/// Whether a service's revision is from a node that had just started, and so may name no node for new instances. A view
+/// Whether a service's revision is from a node that had just started, and so names no node for an instance. A view
 /// then lists an unreported instance where its own node would place it.
-fn may_lack_places(view: &View, service: &ServiceName) -> bool {
+fn lacks_place(view: &View, service: &ServiceName, index: u32) -> bool {
     view.service(service.as_str()).is_some_and(|service| {
         let (author, at) = (&service.current.author, service.current.at);
         let started = view.nodes.iter().find(|node| node.name.as_str() == author).and_then(|node| node.started_at);
-        started.is_some_and(|started| started <= at && at.since(started) < BOOT_GRACE)
+        matches!(service.current.spec.placement, Placement::Cluster { .. })
+            && !service.current.placed.contains(&index)
+            && started.is_some_and(|started| started <= at && at.since(started) < BOOT_GRACE)
     })
 }
 
