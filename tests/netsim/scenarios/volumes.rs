@@ -341,6 +341,15 @@ fn a_volume_that_is_dropped_and_declared_again_during_a_move_keeps_its_data() {
         assert!(world.hosts[home].keeper.volumes().contains(&wal));
         let problems = world.view(other).problems.clone();
         assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::VolumeMissing), "{problems:?}");
+
+        let rows =
+            |world: &World| world.hosts[home].keeper.with_volumes(|it| it.present.get(&wal).map(|it| it.rows.clone()));
+        world.hosts[home].keeper.with_volumes(|it| it.present.get_mut(&wal).unwrap().rows.insert(7));
+        let back = Places { to: Some(world.hosts[home].name.clone()), ..places() };
+        transfers(world, other, TransferRequest::Move { places: back, dry_run: false }).await.unwrap();
+        world.run_for(Duration::from_secs(30)).await;
+        at_rest(world, &[]).await;
+        assert_eq!((hosts(world), rows(world)), (vec![home], Some([7].into())));
     });
 }
 

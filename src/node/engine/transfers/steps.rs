@@ -175,7 +175,8 @@ impl Transfers {
                 (self.has_staged(cluster, instance, open, out)? && is_idle).then(|| {
                     let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
                     displaced.retain(|held| {
-                        ids(instance, open).any(|id| id == held.id) || !(is_source || cluster.is_dropped(held, open))
+                        ids(instance, open).any(|id| id == held.id)
+                            || (!is_source && cluster.is_outdated_by_source(held, open))
                     });
                     Transfer { displaced, ..next(Stage::Loaded) }
                 })
@@ -378,12 +379,16 @@ impl ClusterState {
         self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down
     }
 
-    /// Whether the service has dropped a volume of which a transfer's source has no later copy. Such a volume stays.
-    fn is_dropped(&self, held: &HeldVolume, transfer: &Transfer) -> bool {
-        let is_later = |other: &HeldVolume| other.id == held.id && other.since > held.since;
-        let has_later = |node: &NodeKey| self.reports.volumes_on(node).iter().any(is_later);
-        !self.services.declares(&VolumeKey::of(&self.current_id(&held.id)))
-            && !transfer.from.as_ref().is_some_and(has_later)
+    /// Whether a transfer's source has a copy of a volume that is in use or later. Otherwise the copy on the
+    /// destination may be the only one, and stays.
+    fn is_outdated_by_source(&self, held: &HeldVolume, transfer: &Transfer) -> bool {
+        let id = self.current_id(&held.id);
+        let is_declared = self.services.declares(&VolumeKey::of(&id));
+        let outdates = |other: &HeldVolume| match is_declared {
+            true => self.current_id(&other.id) == id,
+            false => other.id == held.id && other.since > held.since,
+        };
+        transfer.from.is_some_and(|from| self.reports.volumes_on(&from).iter().any(outdates))
     }
 
     fn held_on(&self, node: &NodeKey, instance: &InstanceId, origin: u32) -> Vec<HeldVolume> {

@@ -154,16 +154,20 @@ impl ClusterState {
 
     fn left_behind_problem(&self, service: &Service, index: u32, home: &NodeKey) -> Option<Problem> {
         let (node, id) = self.volume_elsewhere(service, index, home).filter(|_| !self.is_stopped(service))?;
-        let (node, restore) = (self.shown(node), self.restore_hint(id));
+        let (node, instance) = (self.shown(node), self.current_id(id).instance);
+        let is_movable = self.volumes_of(service).any(|(at, held)| at == home && held.id.instance == instance);
+        let back =
+            is_movable.then(|| format!("`narun volume move {instance} --node {node}` returns it to that data; "));
+        let ways = back.unwrap_or_default() + &self.restore_hint(id);
         (!self.has_open_transfer(&id.instance)).then(|| Problem {
-            subject: self.current_id(id).instance.to_string(),
+            subject: instance.to_string(),
             code: ProblemCode::VolumeMissing,
             message: format!(
                 "does not start on `{}`: the data of volume `{}` is on `{node}`",
                 self.shown(home),
                 id.name
             ),
-            hint: format!("{restore}`narun volume delete {id} --node {node}` starts it with an empty volume"),
+            hint: format!("{ways}`narun volume delete {id} --node {node}` starts it with an empty volume"),
         })
     }
 
