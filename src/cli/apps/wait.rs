@@ -223,7 +223,9 @@ impl Rollout<'_> {
             }
             (AppOutcome::Failed, _) if self.before.is_empty() => "failed".to_owned(),
             (AppOutcome::Failed, _) => {
-                "failed and stays, with `rollback: never` or for lack of a healthy one".to_owned()
+                "failed and stays, because a part was stopped or deleted, has `rollback: never`, or has nothing to \
+                 return to"
+                    .to_owned()
             }
             (AppOutcome::RolledBack, Some((app, _))) if app.revision.outcome == AppOutcome::Failed => {
                 "failed, and so did its rollback".to_owned()
