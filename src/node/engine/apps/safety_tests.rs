@@ -248,6 +248,22 @@ fn a_failure_returns_to_what_ran_although_that_revision_has_not_completed() {
     assert_eq!(shop.restart("shop-web"), ["-web-hotfix two", "web-hotfix two"]);
 }
 
+#[test]
+fn all_parts_get_a_staged_value_again_that_a_rollback_has_left_to_some() {
+    let app = "services: {web: {args: [web-VERSION], env: {K: {secret: shop.K}}},
+        far: {args: [far-VERSION], source: far, env: {K: {secret: shop.K}}, constraints: {labels: {zone: ZONE}}}}";
+    let anywhere = app.replace(", constraints: {labels: {zone: ZONE}}", "");
+    let mut shop = Shop::new();
+    shop.deploy("v1", &anywhere, Some("one"));
+    shop.deploy("v2", app, Some("two"));
+    shop.deploy("bad", app, Some("three"));
+    let running = |shop: &Shop| shop.running.values().cloned().collect::<BTreeSet<_>>();
+    assert_eq!(running(&shop), ["far-v1 one", "web-v2 two"].map(String::from).into());
+    shop.deploy("v3", &anywhere, None);
+    assert_eq!(running(&shop), ["far-v3 two", "web-v3 two"].map(String::from).into());
+    assert_eq!(shop.current_value(), "two");
+}
+
 fn routed(key: &str, host: &str, more: &str) -> String {
     let routes = format!("routes: [{{host: {host}, tls: off}}]");
     format!("services: {{{key}: {{args: [{key}-VERSION], ports: [{{name: http}}], {routes}, {more}}}}}")

@@ -43,6 +43,17 @@ impl ClusterState {
         app.current.revision.parts.iter().filter_map(|part| Some(&self.in_line(part)?.current))
     }
 
+    /// A staged value that some parts have from a revision that has neither completed nor been undone. A rollback can
+    /// return the other parts to the code and the values that they ran.
+    fn unfinished_pin(&self, app: &AppName, name: &SecretName) -> Option<SecretPin> {
+        let app = self.apps.get(app)?;
+        let staged = app.line().filter_map(|rev| Some((rev, *rev.revision.secrets.get(name)?)));
+        let mut staged =
+            staged.filter(|(rev, pin)| self.secrets.is_pending(name, pin) && app.undone_for(rev).is_none());
+        let is_used = |pin: &SecretPin| self.listed(app).any(|rev| rev.revision.secrets.get(name) == Some(pin));
+        staged.find_map(|(_, pin)| Some(pin).filter(is_used))
+    }
+
     /// The pins of a part's next revision. Those without effect stay, because they are part of its launch hash.
     pub(super) fn next_pins(&self, up: &Up, spec: &ServiceSpec) -> SecretPins {
         let current = self.services.get(&spec.name).map(|service| &service.current);
@@ -52,7 +63,7 @@ impl ClusterState {
             let pin = match (up.secrets.get(name), current.filter(|rev| rev.spec.uses_secret(name))) {
                 (Some(Sent::Staged(pin)), _) => Some(*pin),
                 (Some(Sent::Current), own) => own.and_then(of).filter(|pin| !is_pending(pin)),
-                (_, Some(own)) => of(own),
+                (_, Some(own)) => of(own).filter(is_pending).or_else(|| self.unfinished_pin(&up.app, name)).or(of(own)),
                 (_, None) => self.listed(self.apps.get(&up.app)?).filter_map(of).find(is_pending),
             };
             Some((name.clone(), pin?))
