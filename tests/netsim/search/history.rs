@@ -74,8 +74,8 @@ pub(super) struct History {
     pub(super) chores: Vec<Chore>,
 }
 
-/// The mark and the secret values of each part that ran steadily.
-pub(super) type Running = BTreeMap<ServiceName, (String, Vec<String>)>;
+/// The mark, the secret values and the number of the revision of each part that ran steadily.
+pub(super) type Running = BTreeMap<ServiceName, (String, Vec<String>, u32)>;
 
 /// One deploy of one service.
 #[derive(Clone)]

@@ -82,7 +82,9 @@ impl Runs {
                     && !other.is_stopping
                     && (other.mark(), other.values()) == same
             };
-            self.instances(run.service()).all(is_same).then(|| (run.service().clone(), same))
+            self.instances(run.service())
+                .all(is_same)
+                .then(|| (run.service().clone(), (run.mark(), run.values(), run.plan.revision)))
         };
         self.0.values().filter(|run| run.is_instance() && is_known(run.host)).filter_map(of_service).collect()
     }

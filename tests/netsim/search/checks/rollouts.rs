@@ -9,7 +9,7 @@ use narun_core::plan::GivenSecret;
 use narun_crdt::app::Part;
 use narun_engine::apps::view::{AppOutcome, AppRevisionView};
 use narun_engine::services::rollbacks::ROLLBACK;
-use narun_engine::view::{InstanceView, ServiceView};
+use narun_engine::view::{InstanceView, ServiceView, View};
 use narun_spec::RunMode;
 
 use crate::invariants::Check;
@@ -47,8 +47,9 @@ pub(in crate::search) struct Rollouts {
     healthy: BTreeSet<(ServiceName, String)>,
     /// The values of the secrets with which they have run well.
     healthy_values: BTreeSet<(ServiceName, String, Vec<String>)>,
-    /// Those of the healthy releases that have become ready, and whose programs do not fail later.
-    lasting: BTreeSet<(ServiceName, String)>,
+    /// Those of the healthy releases that have become ready, and whose programs do not fail later, with the numbers of
+    /// their revisions.
+    lasting: BTreeMap<(ServiceName, String), BTreeSet<u32>>,
     /// The runs that their nodes have shown as ready.
     ready: BTreeSet<RunId>,
     rollbacks: BTreeSet<(ServiceName, String)>,
@@ -112,7 +113,7 @@ impl Rollouts {
                 && (run.since.elapsed() < 2 * HEALTHY_AFTER || !is_checked())
                 && !matches!(run.program, crate::program::Program::Ends { code: 1.., .. })
             {
-                self.lasting.insert((run.service().clone(), run.mark()));
+                self.lasting.entry((run.service().clone(), run.mark())).or_default().insert(run.plan.revision);
             }
         }
         world.up().into_iter().for_each(|host| self.check_view(world, history, host));
@@ -157,7 +158,11 @@ impl Rollouts {
                         is_undone(mark) || has_lost(mark) || !is_retained(mark) || was_removed(service, mark)
                     };
                     let has_never_run = view.apps.owners.contains_key(&service.name)
-                        && self.lasting.iter().all(|(name, mark)| *name != service.name || is_void(mark));
+                        && self.lasting.iter().all(|((name, mark), numbers)| {
+                            *name != service.name
+                                || is_void(mark)
+                                || numbers.iter().all(|it| was_rolled_back(&view, name, *it))
+                        });
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
             }
@@ -220,6 +225,18 @@ fn was_removed(service: &ServiceView, mark: &str) -> bool {
             .all(|it| mark_in(&it.spec.args) != mark)
 }
 
+/// Whether a revision of a part belongs only to revisions of its app that were rolled back.
+fn was_rolled_back(view: &View, service: &ServiceName, number: u32) -> bool {
+    let all = view.apps.all.values().flat_map(|app| &app.history);
+    let mut listing = all.filter(|it| it.revision.part(service).is_some_and(|part| part.revision == number)).peekable();
+    if listing.peek().is_some() {
+        return listing.all(|it| matches!(it.outcome, AppOutcome::RolledBack(_)));
+    }
+    // No revision of the app lists a part's own rollback.
+    let own = view.service(service.as_str()).and_then(|it| it.history.iter().find(|it| it.number == number)?.like);
+    own.is_some_and(|like| like < number && was_rolled_back(view, service, like))
+}
+
 /// Whether a revision of an app gives a service this code.
 fn lists(revision: &AppRevisionView, service: &ServiceView, mark: &str) -> bool {
     let has_code =
@@ -240,7 +257,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
     let rollback = &app.current.revision;
     let is_of_rollback = rollback.undoes.is_some() && rollback.parent == Some(*failed);
     let part = rollback.part(service).filter(|part| is_of_rollback && view.apps.owners[service].stamp == part.stamp)?;
-    let (mark, values) = before
+    let (mark, values, ran) = before
         .get(&part.service)
         .filter(|_| run.plan.revision == view.service(service.as_str()).map_or(0, |it| it.current.number))?;
     let own_values = |values: &[String]| {
@@ -267,6 +284,8 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
     };
     let has_failed = rollback.undoes.as_ref().is_some_and(|failure| failure.service == *service);
     let result = match () {
+        // The instance was left over from a revision that had been rolled back, while the other instances crashed.
+        () if was_rolled_back(&view, service, *ran) => return None,
         // A new image that has started on its volumes is not downgraded.
         () if is_kept && !has_failed && spec.container.image.is_some() && spec.uses_volumes() => return None,
         // Later code has run too and was not rolled back, but its instances were between two runs at the `up`.
@@ -279,7 +298,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         }
         // The node never learned that the code was healthy.
         () if run.mark() != *mark
-            && !lasting.contains(&(service.clone(), mark.clone()))
+            && !lasting.contains_key(&(service.clone(), mark.clone()))
             && history.had_fault(|fault| matches!(fault, Fault::KeeperHangs(_))) =>
         {
             return None;
