@@ -115,8 +115,9 @@ pub(super) async fn follow_hint(user: User, problem: Problem) -> Option<()> {
             user.send(Request::DeleteVolumes { which, now: false }).await?;
         }
         // An app that still has a part is repaired through that.
-        "app-failed" => {
-            let mut apps = view.services.iter().filter_map(|service| view.apps.owners.get(&service.name));
+        "app-failed" | "app-rolled-back" => {
+            let parts = view.services.iter().filter(|service| !service.current.owns_shared_volumes());
+            let mut apps = parts.filter_map(|service| view.apps.owners.get(&service.name));
             if apps.all(|of| of.app.as_str() != problem.subject) {
                 redeploy_app(User { team: team_of(&problem.subject)?, ..user }).await?;
             }
