@@ -161,7 +161,7 @@ impl Rollouts {
                         && self.lasting.iter().all(|((name, mark), numbers)| {
                             *name != service.name
                                 || is_void(mark)
-                                || numbers.iter().all(|it| was_rolled_back(&view, name, *it))
+                                || numbers.iter().all(|it| was_discarded(&view, name, *it, mark))
                         });
                     world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
                 }
@@ -225,16 +225,20 @@ fn was_removed(service: &ServiceView, mark: &str) -> bool {
             .all(|it| mark_in(&it.spec.args) != mark)
 }
 
-/// Whether a revision of a part belongs only to revisions of its app that were rolled back.
-fn was_rolled_back(view: &View, service: &ServiceName, number: u32) -> bool {
-    let all = view.apps.all.values().flat_map(|app| &app.history);
-    let mut listing = all.filter(|it| it.revision.part(service).is_some_and(|part| part.revision == number)).peekable();
-    if listing.peek().is_some() {
-        return listing.all(|it| matches!(it.outcome, AppOutcome::RolledBack(_)));
+/// Whether a revision of a part belongs only to revisions of its app that were rolled back or have lost a conflict.
+fn was_discarded(view: &View, service: &ServiceName, number: u32, mark: &str) -> bool {
+    let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
+    // Concurrent revisions share a number.
+    let Some(own) = revisions.find(|it| it.number == number && mark_in(&it.spec.args) == mark) else { return false };
+    let all = || view.apps.all.values().flat_map(|app| &app.history);
+    let entries = || all().filter_map(|it| Some((it, it.revision.part(service)?)));
+    match entries().find(|(it, part)| part.revision == number && it.revision.at == own.at) {
+        Some((_, written)) => entries()
+            .filter(|(_, part)| part.stamp == written.stamp)
+            .all(|(it, _)| matches!(it.outcome, AppOutcome::RolledBack(_) | AppOutcome::Superseded)),
+        // No revision of the app lists a part's own rollback.
+        None => own.like.is_some_and(|like| like < number && was_discarded(view, service, like, mark)),
     }
-    // No revision of the app lists a part's own rollback.
-    let own = view.service(service.as_str()).and_then(|it| it.history.iter().find(|it| it.number == number)?.like);
-    own.is_some_and(|like| like < number && was_rolled_back(view, service, like))
 }
 
 /// Whether a revision of an app gives a service this code.
@@ -284,8 +288,8 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
     };
     let has_failed = rollback.undoes.as_ref().is_some_and(|failure| failure.service == *service);
     let result = match () {
-        // The instance was left over from a revision that had been rolled back, while the other instances crashed.
-        () if was_rolled_back(&view, service, *ran) => return None,
+        // The instances were left over from a discarded revision, because no later one had replaced them.
+        () if was_discarded(&view, service, *ran, mark) => return None,
         // A new image that has started on its volumes is not downgraded.
         () if is_kept && !has_failed && spec.container.image.is_some() && spec.uses_volumes() => return None,
         // Later code has run too and was not rolled back, but its instances were between two runs at the `up`.
