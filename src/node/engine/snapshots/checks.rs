@@ -153,15 +153,20 @@ impl ClusterState {
     }
 
     fn next_check(&self, name: &TargetName) -> Option<Check> {
-        let (expected, findings) = (self.expected_in(name), self.findings(name));
-        // A run deletes expired backups before it records that.
+        let (mut expected, mut backups, findings) =
+            (self.expected_in(name), self.backups_in(name), self.findings(name));
+        // A run deletes expired backups before it records that, so the backups wait for its end. So does the next
+        // share, which must cover them.
         let is_settled = self.targets.view().get(name).is_some_and(|it| it.open_run().is_none());
-        if expected.is_empty() || !is_settled {
+        if !is_settled {
+            backups.drain(..).for_each(|id| _ = expected.remove(&id));
+        }
+        if expected.is_empty() {
             return None;
         }
         let is_due =
             |it: &&Findings| self.now.wall.since(it.read_at).max(it.read_at.since(self.now.wall)) >= READ_EVERY;
-        let share = findings.filter(is_due).map(|it| it.shares_read);
+        let share = findings.filter(|it| is_settled && is_due(it)).map(|it| it.shares_read);
         let is_damaged = |id: &SnapshotId| findings.is_some_and(|it| it.damaged.contains_key(id));
         let snapshots = self.snapshots.complete().filter(|it| it.buckets.contains(name)).map(|snapshot| {
             let mut source = self.snapshot_source(snapshot);
@@ -171,7 +176,7 @@ impl ClusterState {
         Some(Check {
             bucket: name.clone(),
             snapshots: snapshots.collect(),
-            backups: self.backups_in(name),
+            backups,
             thorough: expected.into_iter().filter(|id| share.is_some() || is_damaged(id)).collect(),
             share,
         })

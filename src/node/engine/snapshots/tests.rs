@@ -394,6 +394,27 @@ fn damage_is_a_problem_until_a_check_finds_none_and_checks_read_one_share_after_
 }
 
 #[test]
+fn snapshots_are_compared_with_their_bucket_during_a_backup_of_the_cluster() {
+    let mut node = database("{}", "");
+    let (id, name) = (in_bucket(&mut node, Cause::Request), "s3".parse::<TargetName>().unwrap());
+    let (at, snapshots, incomplete, omitted) = (node.now.wall, Vec::new(), Vec::new(), Vec::new());
+    let earlier = narun_crdt::target::Backup { id: SnapshotId([2; 6]), at, snapshots, incomplete, omitted };
+    ask(&mut node, crate::backups::Request::Report { name: name.clone(), backups: vec![earlier] }).unwrap();
+    ask(&mut node, crate::backups::Request::BackUp(name.clone())).unwrap();
+    for thorough in [None, Some(id)] {
+        node.jump(checks::READ_EVERY);
+        assert!(node.engine.cluster.targets.view()[&name].open_run().is_some());
+        let checks =
+            node.take(|it| if let Effect::Snapshots(Task::Check(check)) = it { Some(check.clone()) } else { None });
+        let [check] = &checks[..] else { panic!("{checks:?}") };
+        assert_eq!((check.snapshots.len(), check.backups.len(), check.share), (1, 0, None));
+        assert_eq!(check.thorough, thorough.into_iter().collect());
+        node.input(Input::Snapshots(Event::Checked(name.clone(), Ok([(id, "gone".to_owned())].into()))));
+        assert_eq!(codes(&node), [ProblemCode::BackupDamaged]);
+    }
+}
+
+#[test]
 fn a_target_that_stays_unreadable_is_a_problem() {
     let mut node = database("{}", "");
     in_bucket(&mut node, Cause::Request);
