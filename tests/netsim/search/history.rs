@@ -70,6 +70,8 @@ pub(super) struct History {
     pub(super) has_tried_departure: bool,
     /// Whether the current one is a removal by another node.
     pub(super) is_removing: bool,
+    /// The nodes that were down when each upgrade was requested. It does not wait for their earlier trials.
+    pub(super) skipped_by_upgrade: BTreeMap<u64, BTreeSet<usize>>,
     /// What users have to do on the hosts themselves.
     pub(super) chores: Vec<Chore>,
 }

@@ -278,8 +278,15 @@ impl Story {
         }
         if self.setup.has(Area::Upgrades) {
             let is_staying = |host: &usize| world.is_member(*host) && !history.departing.contains(host);
-            let is_on_trial = |host: &usize| world.hosts[*host].binaries.state().trial.is_some();
-            let trials: Vec<usize> = world.up().into_iter().filter(is_staying).filter(is_on_trial).collect();
+            let trial =
+                |host: usize| Some((host, world.hosts[host].binaries.state().trial.as_ref()?.candidate.upgrade));
+            let all: Vec<(usize, u64)> = world.up().into_iter().filter(is_staying).filter_map(trial).collect();
+            // A user's retry ends the turn of a node that is cut off.
+            let is_skipped = |(host, own): &(usize, u64)| {
+                let others = all.iter().filter(|(_, upgrade)| upgrade != own);
+                others.filter_map(|(_, upgrade)| history.skipped_by_upgrade.get(upgrade)).any(|it| it.contains(host))
+            };
+            let trials: Vec<usize> = all.iter().filter(|it| !is_skipped(it)).map(|(host, _)| *host).collect();
             if !trials.is_empty() && !history.disturbed.contains("upgrade") {
                 world.trace.check(Check::OneUpgradeAtATime, trials.len() == 1, || format!("{trials:?} are on trial"));
             }

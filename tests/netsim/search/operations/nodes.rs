@@ -12,8 +12,9 @@ use narun_core::platform::Platform;
 use narun_core::release::Blob;
 use narun_crdt::node_settings::IngressPorts;
 use narun_crdt::upgrade::Action;
+use narun_engine::effect::Response;
 use narun_engine::input::Request;
-use narun_engine::upgrades::{NewUpgrade, UpgradeRequest};
+use narun_engine::upgrades::{NewUpgrade, NodeState, UpgradeRequest, UpgradeResponse};
 
 use crate::search::history::Chore;
 use crate::search::user::User;
@@ -86,5 +87,12 @@ pub(super) async fn upgrade(mut user: User) -> Option<()> {
         _ => UpgradeRequest::Order { node: user.any_node(), action: Action::Restart },
     };
     user.say(format!("{request:?}").split('(').next()?);
-    user.ask(Request::Upgrades(Box::new(request))).await
+    if let Response::Upgrades(UpgradeResponse::Started { status, changed: true }) =
+        user.send(Request::Upgrades(Box::new(request))).await?
+    {
+        let is_down = |name| status.nodes.iter().any(|it| it.name == name && it.state == NodeState::Down);
+        let down = (0..user.machines.len()).filter(|host| is_down(user.machines[*host].name.clone())).collect();
+        user.with_history(|history| history.skipped_by_upgrade.insert(status.upgrade.id, down));
+    }
+    Some(())
 }
