@@ -157,6 +157,8 @@ impl CertificateTable {
         let mut record = Record { request: Some(*newest), is_requested: true, ..record.clone() };
         if let Some(failure) = &mut record.failure {
             failure.retry_at = failure.retry_after.unwrap_or_default();
+            // Requests during an outage must not lengthen the backoff after it.
+            failure.outages = failure.outages.min(timing::OUTAGES_UNREPORTED + 1);
         }
         Some(record)
     }

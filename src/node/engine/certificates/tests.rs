@@ -218,6 +218,20 @@ fn the_backoff_survives_the_issuer_and_a_user_can_skip_it() {
 }
 
 #[test]
+fn requests_during_an_outage_do_not_lengthen_the_backoff() {
+    let mut world = World::serving(&[true]);
+    world.ca.error = Some(error(Cause::Unavailable, "maintenance"));
+    for _ in 0..12 {
+        world.renew().unwrap();
+        world.wait(2 * SECOND);
+    }
+    assert_eq!(world.problems().len(), 1);
+    world.ca.error = None;
+    world.wait(30 * SECOND);
+    assert_eq!((world.ca.orders.len(), world.problems().len()), (2, 0));
+}
+
+#[test]
 fn nothing_overrides_the_retry_after_of_the_ca() {
     let mut world = World::serving(&[true; 3]);
     world.ca.error = Some(TaskError { retry_after: Some(DAY), ..error(Cause::RateLimited, "too many") });
