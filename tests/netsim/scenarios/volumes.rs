@@ -188,6 +188,27 @@ async fn transferred(world: &mut World, host: usize, request: TransferRequest) {
 }
 
 #[test]
+fn a_restore_whose_snapshot_has_expired_stops_the_instance_briefly() {
+    with_backups("a_restore_whose_snapshot_has_expired", "*/10 * * * * *", None, async |world, home, other| {
+        let has_two = |world: &World| (snapshot_ids(world, other).len() >= 2).then_some(()).ok_or("too few".into());
+        world.until(REST, "two snapshots", has_two).await;
+        let then = snapshot_ids(world, other);
+        world.fabric.partition(&[world.hosts[other].key]);
+        let restore = TransferRequest::Restore { places: places(), volume: None, snapshot: None, dry_run: false };
+        transfers(world, other, restore).await.unwrap();
+        let is_gone = |world: &World| snapshot_ids(world, home).iter().all(|id| !then.contains(id));
+        world.until(REST, "the snapshots expired", |world| is_gone(world).then_some(()).ok_or("kept".into())).await;
+        world.fabric.heal_all();
+        let runs_on = |wanted: Vec<usize>| {
+            move |world: &World| (hosts(world) == wanted).then_some(()).ok_or(format!("{:?}", hosts(world)))
+        };
+        world.until(REST, "db stopped", runs_on(Vec::new())).await;
+        world.until(Duration::from_secs(40), "db running", runs_on(vec![home])).await;
+        assert_eq!(transfers(world, home, TransferRequest::List).await.unwrap()[0].stage, Stage::Failed);
+    });
+}
+
+#[test]
 fn the_snapshots_of_an_empty_replacement_do_not_displace_those_of_the_lost_data() {
     with_backups("the_snapshots_of_an_empty_replacement", "*/10 * * * * *", None, async |world, home, other| {
         let has_two = |world: &World| (snapshot_ids(world, other).len() >= 2).then_some(()).ok_or("too few".into());

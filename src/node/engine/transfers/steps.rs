@@ -1,13 +1,14 @@
 //! This node's steps in a transfer, as its source or its destination. Pure and level-triggered.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, VolumeId};
 use narun_core::time::Mono;
 use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::HeldVolume;
-use narun_crdt::snapshot::{Cause, Order, SnapshotId, State};
+use narun_crdt::snapshot::{Cause, Order, Snapshot, SnapshotId, State};
 use narun_crdt::transfer::{Custody, Kind, Replaced, Source, Stage, Transfer};
 use narun_spec::backup::Consistency;
 use narun_spec::{Place, Placement};
@@ -25,9 +26,13 @@ use crate::view::NodeStatus;
 /// The cause recorded in the revision that changes `nodes` after a transfer.
 pub(crate) const MOVE: &str = "move";
 
-/// How long the destination waits for the record of a snapshot and the reports of its holders, which gossip may
-/// deliver after the transfer. Anti-entropy repairs a lost message well within this time.
-const KNOWN_WITHIN: Duration = Duration::from_secs(120);
+/// How long the destination waits for the record of a snapshot, which gossip may deliver after the transfer: three
+/// rounds of anti-entropy. The instance is stopped meanwhile, and retention may have deleted the snapshot before its
+/// node knew of the transfer.
+const KNOWN_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long the destination waits for a holder of a known snapshot, whose host may be restarting.
+const READABLE_WITHIN: Duration = Duration::from_secs(120);
 
 /// The delay before unpacking is repeated after the switch, when the transfer can no longer fail.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -50,7 +55,7 @@ pub(super) struct Staging {
 enum Progress {
     /// A snapshot is unknown or unreachable so far. `over` is what the folders hold.
     Waiting {
-        until: Mono,
+        since: Mono,
         over: Vec<StagedVolume>,
     },
     Running(u64, Vec<StagedVolume>),
@@ -241,7 +246,7 @@ impl Transfers {
         out: &mut Out,
     ) -> Result<bool, TransferFailure> {
         let now = cluster.now.mono;
-        let waiting = |over| Progress::Waiting { until: now + KNOWN_WITHIN, over };
+        let waiting = |over| Progress::Waiting { since: now, over };
         let before = self.staging.remove(instance).filter(|staging| staging.transfer == open.id);
         let mut progress = match before.map(|staging| (staging.sources == open.sources, staging.progress)) {
             Some((true, Progress::Failed { retry_at, .. })) if retry_at <= now => waiting(Vec::new()),
@@ -249,25 +254,23 @@ impl Transfers {
             Some((false, Progress::Complete(over))) => waiting(over),
             _ => waiting(Vec::new()),
         };
-        if let Progress::Waiting { until, over } = &progress {
+        if let Progress::Waiting { since, over } = &progress {
             let volume = |(id, source): (VolumeId, &Source)| {
-                let snapshot =
-                    cluster.snapshot_of(source).filter(|it| cluster.is_readable(it)).ok_or(source.snapshot)?;
+                let snapshot = cluster.awaited_snapshot(source)?;
                 let over = over.iter().find(|it| it.id == id).map(|it| it.source.clone());
                 Ok(StagedVolume { id, source: cluster.snapshot_source(snapshot), over })
             };
-            match ids(instance, open).zip(&open.sources).map(volume).collect::<Result<Vec<_>, SnapshotId>>() {
+            match ids(instance, open).zip(&open.sources).map(volume).collect::<Result<Vec<_>, (Duration, String)>>() {
                 Ok(volumes) => {
                     self.tasks += 1;
                     let id = self.tasks;
                     out.act(Effect::Stage(StagingTask { id, instance: instance.clone(), volumes: volumes.clone() }));
                     progress = Progress::Running(id, volumes);
                 }
-                Err(id) if *until <= now => {
-                    let error = format!("no node that has the snapshot `{id}` is up");
+                Err((within, error)) if *since + within <= now => {
                     progress = Progress::Failed { error, unread: None, retry_at: now + RETRY_AFTER };
                 }
-                Err(_) => self.wake_at(*until),
+                Err((within, _)) => self.wake_at(*since + within),
             }
         }
         let result = match &progress {
@@ -332,6 +335,16 @@ impl ClusterState {
     /// The open transfer in which this node has a part.
     fn own_transfer(&self, instance: &InstanceId) -> Option<&Transfer> {
         self.transfers.open(instance).filter(|it| it.to == self.me || it.from == Some(self.me))
+    }
+
+    /// The snapshot of a source, or else how long to wait for it and the error after that.
+    fn awaited_snapshot(&self, source: &Source) -> Result<&Arc<Snapshot>, (Duration, String)> {
+        let id = source.snapshot;
+        match self.snapshot_of(source) {
+            Some(snapshot) if self.is_readable(snapshot) => Ok(snapshot),
+            Some(_) => Err((READABLE_WITHIN, format!("no node that has the snapshot `{id}` is up"))),
+            None => Err((KNOWN_WITHIN, format!("the snapshot `{id}` has been deleted, or its record has not arrived"))),
+        }
     }
 
     /// Fails if a transfer has lost its purpose or a node that it needs.
