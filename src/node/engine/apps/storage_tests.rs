@@ -10,7 +10,9 @@ use narun_core::release::Blob;
 
 use super::tests::{changes, request, up};
 use super::volume_tests::Hosts;
+use crate::effect::Response;
 use crate::input::{Input, Request};
+use crate::requests::Answer;
 use crate::solo_cluster::name;
 use crate::tests::BINARY;
 use crate::transfers::{Places, TransferRequest};
@@ -23,6 +25,11 @@ const IMPLICIT: &str = "shop-db-0: shop-db-0/image.data";
 impl Hosts {
     /// Deploys through a node, with an image that has this `VOLUME`. Returns what has changed, and what has started.
     fn deploy(&mut self, through: usize, volume: &str, fields: &str) -> Result<(Vec<String>, Vec<String>), Refusal> {
+        let changed = changes(Ok(self.send(through, volume, fields)?));
+        Ok((changed, self.run()))
+    }
+
+    fn send(&mut self, through: usize, volume: &str, fields: &str) -> Answer {
         let layer = Layer { blob: Blob { hash: BINARY, size: 100 }, diff_id: Digest([1; 32]) };
         let config = Config { cmd: vec!["serve".to_owned()], volumes: vec![volume.to_owned()], ..Config::default() };
         let container = Container::new("db:1".parse().unwrap(), Digest([0; 32]), vec![layer], config).unwrap();
@@ -33,9 +40,8 @@ impl Hosts {
         for part in new.parts.iter_mut().filter(|part| part.spec.container.image.is_some()) {
             part.images = vec![Image::of_container(Platform::new("linux", "amd64"), container.clone())];
         }
-        new.remove = [name("shop-shared")].into();
-        let changed = changes(Ok(up(&mut self.0[through].node, new)?));
-        Ok((changed, self.run()))
+        new.remove = [name("shop-shared"), name("shop-old")].into();
+        up(&mut self.0[through].node, new)
     }
 
     /// The started instances with the content of their volumes, after a deploy whose image has `VOLUME /data`.
@@ -139,6 +145,18 @@ fn an_image_with_another_volume_is_refused_only_if_data_would_be_left_behind() {
     hosts.deploy(0, "/second", DB).unwrap();
     hosts.write();
     assert_eq!(hosts.deploy(0, "/third", DB).unwrap_err().code, RefusalCode::Conflict);
+}
+
+#[test]
+fn a_deploy_names_the_volume_that_it_leaves_before_a_write_was_seen() {
+    const OLD: &str = "services: {old: {image: 'db:1'}}";
+    for (volume, fields, expected) in [("/data", OLD, 0), ("/second", OLD, 1), ("/data", DB, 1)] {
+        let mut hosts = Hosts::new();
+        hosts.started(OLD);
+        let Ok(Response::AppRevised(revised)) = hosts.send(0, volume, fields) else { panic!("{volume} {fields}") };
+        let notes = revised.parts.iter().flat_map(|part| &part.notes);
+        assert_eq!(notes.filter(|note| note.contains("`image.data`")).count(), expected, "{revised:?}");
+    }
 }
 
 #[test]

@@ -299,6 +299,22 @@ impl Comparison<'_> {
         });
         let in_vain = self.added(name).filter(|key| self.asking.contains(key) && !self.before.is_empty());
         let in_vain = in_vain.map(|key| format!("`{key}` starts empty: its `renamedFrom` names no volume"));
-        dropped.chain(added).chain(renamed).chain(in_vain).collect()
+        dropped.chain(self.unwritten_notes(name)).chain(added).chain(renamed).chain(in_vain).collect()
+    }
+
+    /// Names the unwritten volumes that a service drops or replaces. Their programs may have written since the last
+    /// scan, but most never do, so that is no reason for a refusal.
+    fn unwritten_notes(&self, name: &ServiceName) -> Vec<String> {
+        let is_replaced = |old: &VolumeKey| {
+            let mut added = self.only_in(&self.after, &self.before).filter(|new| new.service == *name);
+            added.any(|new| self.after[new].iter().any(|path| self.before[old].contains(path)))
+        };
+        let note = |old: &VolumeKey| {
+            let owner = if old.service == *name { String::new() } else { format!(" of `{}`", old.service) };
+            let volume = format!("the volume `{}`{owner}", old.name);
+            format!("`{name}` starts without {volume}, which seems unused; `narun volume list` shows any recent data")
+        };
+        let unwritten = self.only_in(&self.before, &self.after).filter(|old| self.unwritten.contains(old));
+        unwritten.filter(|old| old.service == *name || is_replaced(old)).map(note).collect()
     }
 }
