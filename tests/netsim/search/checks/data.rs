@@ -40,8 +40,6 @@ struct Store {
     revision: Option<String>,
     /// The hosts that have listed the last copy, or that release and the instance on its host.
     known_to: BTreeSet<usize>,
-    /// Whether a revision has dropped this volume of an image before a scan had found its first rows.
-    is_dropped_unseen: bool,
 }
 
 #[derive(Default)]
@@ -114,8 +112,7 @@ impl Data {
             }
             copies.push(copy);
             let (mark, revision) = (run.mark(), first_revision(world, run));
-            let (volume, is_dropped_unseen) = (given.id.clone(), false);
-            self.stores.insert(key, Store { rows, volume, copies, rival, mark, revision, known_to, is_dropped_unseen });
+            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark, revision, known_to });
         }
     }
 
@@ -129,10 +126,8 @@ impl Data {
 
     fn judge_rows(&mut self, world: &World, history: &History, run: &Run, store: &Store, rows: &Rows) {
         let (service, missing) = (run.service(), store.rows.difference(rows).count());
-        let was_asked = |service: &ServiceName| {
-            history.rewound.contains(service) || history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes])
-        };
-        if was_asked(service) || was_asked(&store.volume.instance.service) {
+        let was_asked = |it: &ServiceName| history.rewound.contains(it) || history.has(it, &[Kind::DeleteVolumes]);
+        if was_asked(service) || was_asked(&store.volume.instance.service) || was_undeleted(history, run) {
             return;
         }
         let is_disturbed = !history.faults.is_empty() || history.has_any(&[Kind::End]) || history.had_departure();
@@ -159,7 +154,7 @@ impl Data {
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
         }
-        for Store { volume, copies, mark, revision, known_to, is_dropped_unseen, .. } in self.stores.values_mut() {
+        for Store { volume, copies, mark, revision, known_to, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
             let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
@@ -178,16 +173,6 @@ impl Data {
                             revision.as_ref().map_or_else(|| mark_in(&it.spec.args) == *mark, |id| it.id == *id)
                         }))
             }));
-            let has_dropped = |host: usize| {
-                let view = world.view(host);
-                let service = view.service(volume.instance.service.as_str());
-                // The revision of a shared volume's program belongs to another service.
-                let has_known = Some(world.hosts[host].key) == home
-                    || service.is_some_and(|it| it.history.iter().any(|it| Some(&it.id) == revision.as_ref()));
-                has_known && service.is_some_and(|it| it.current.spec.volumes.iter().all(|it| it.name != volume.name))
-            };
-            *is_dropped_unseen |= is_of_image(&volume.name)
-                && world.up().into_iter().filter(|host| !known_to.contains(host)).any(has_dropped);
         }
         for (id, Split { hosts, counts, is_reported }) in &mut self.split {
             let has_rows = |host: &usize| {
@@ -270,7 +255,12 @@ fn judge_empty(
     let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));
     // A volume that is declared again is a new one, for which nothing fails over.
     let fails_over = release.spec.failover.is_some() && !was_dropped && world.runs(run.host) && has_snapshot();
-    if was_asked || has_moved || was_warned || (is_replaced && store.is_dropped_unseen) || (was_left && !fails_over) {
+    // A host that has missed a rename still runs the part under its former name.
+    let is_unaware = services[0] != services[1]
+        && !store.known_to.contains(&run.host)
+        && world.runs(run.host)
+        && world.view(run.host).service(services[1].as_str()).is_none();
+    if was_asked || has_moved || was_warned || is_unaware || (was_left && !fails_over) {
         return Ok(());
     }
     let has_vanished = history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
@@ -323,11 +313,19 @@ fn cause(history: &History, run: &Run, store: &Store) -> String {
 fn judge_copy(world: &World, history: &History, run: &Run, store: &Store, copy: (usize, u64)) {
     let service = run.service();
     let is_guarded = history.releases_of(service).all(|release| release.spec.singleton)
-        && !history.has(service, &[Kind::DeleteVolumes, Kind::UndeleteVolumes]);
+        && !history.has(service, &[Kind::DeleteVolumes])
+        && !was_undeleted(history, run);
     if is_guarded && store.copies.last() != Some(&copy) {
         let what = || format!("{service} runs on {copy:?} after {:?}", store.copies);
         world.trace.check(Check::NoReturn, !store.copies.contains(&copy), what);
     }
+}
+
+/// Whether a user has brought back a deleted copy of a program's volumes, under any name of its service.
+fn was_undeleted(history: &History, run: &Run) -> bool {
+    let role = history.release(run.service(), &run.plan.args).map(|release| &release.role);
+    let mut releases = history.releases.values().filter(|release| Some(&release.role) == role);
+    releases.any(|release| history.has(&release.spec.name, &[Kind::UndeleteVolumes]))
 }
 
 /// Whether a problem, an event or a notification reports data that a service has lost.
