@@ -265,7 +265,6 @@ impl Keeper {
         let on_host = |text| format!("on {}: {text}", self.0.host);
         self.0.trace.verdict(Check::OneRunPerInstance, one_run::check(&plan, living).map_err(on_host));
         self.0.trace.verdict(Check::OnlyVerifiedBytes, verified::check(&plan, &self.0.shelf).map_err(on_host));
-        state.evidence.launched(&plan);
         state.prepared.launched(&plan, self.0.clock.read().mono);
         let words = if plan.instead.is_empty() { &plan.args } else { &plan.instead };
         let Some(program) = steps::program(&plan).or_else(|| Program::of_args(words)) else {
@@ -331,7 +330,9 @@ impl Keeper {
                 if is_missing { "a volume is missing" } else { "cannot run the program: exec format error" }.to_owned();
             return self.tell(&state, ProcessEvent::LaunchFailed { run, error });
         }
-        let Some(held) = state.runs.get_mut(&run).filter(|held| held.lives()) else { return };
+        let State { runs, evidence, .. } = &mut *state;
+        let Some(held) = runs.get_mut(&run).filter(|held| held.lives()) else { return };
+        evidence.started(&held.kept.plan);
         held.program = Some(program);
         held.kept.is_starting = false;
         let volumes: Vec<VolumeId> = held.kept.plan.volumes.iter().map(|volume| volume.id.clone()).collect();

@@ -23,7 +23,8 @@ pub(crate) struct Evidence {
 }
 
 impl Evidence {
-    pub(crate) fn launched(&mut self, plan: &LaunchPlan) {
+    /// Records the start of a program. A run can be stopped before that.
+    pub(crate) fn started(&mut self, plan: &LaunchPlan) {
         if !plan.instead.is_empty() && narun_core::ids::job_digits(&plan.instance.service).is_none() {
             // With a live `onChange`, the launch hash does not cover the files.
             let files: Vec<_> = plan.files.iter().map(|file| file.content.file_name()).collect();
