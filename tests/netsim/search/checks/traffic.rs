@@ -60,10 +60,22 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
             let is_explained = scene.is_reported(name)
                 || retiring.any(|part| scene.view.service(part.as_str()).is_some_and(is_other))
                 || scene.problems.iter().any(|problem| problem.subject == route.host)
-                || (route.tls == Tls::Auto && scene.has_problem("ledger-unavailable"));
+                || (route.tls == Tls::Auto && scene.has_problem("ledger-unavailable"))
+                || (scene.has_problem("tunnel-unreachable") && ingress().any(|host| has_dead_offer(scene, host, name)));
             verdicts.push(verdict(Check::RouteFailuresAreReported, is_explained, what));
         }
     }
+}
+
+/// Whether a host's table has an exited run that a proxy without its node still offers. Only requests would show that,
+/// and the simulation sends none through tunnels.
+fn has_dead_offer(scene: &Scene, host: usize, service: &ServiceName) -> bool {
+    let down = (0..scene.world.hosts.len()).filter(|other| !scene.world.runs(*other));
+    let offered: BTreeSet<RunId> =
+        down.filter_map(|other| scene.world.hosts[other].keeper.proxies().local_runs()).flatten().collect();
+    let is_dead = |backend: &Backend| offered.contains(&backend.run) && !scene.runs.0.contains_key(&backend.run);
+    let table = scene.world.hosts[host].keeper.proxies().serving();
+    table.is_some_and(|(table, _)| table.services.get(service).is_some_and(|it| it.backends.iter().any(is_dead)))
 }
 
 /// Follows a request from the proxy of an ingress host to an instance.
