@@ -23,8 +23,10 @@ fn listed<'a>(scene: &'a Scene, volume: &'a VolumeId) -> impl Iterator<Item = &'
 }
 
 fn is_readable(scene: &Scene, snapshot: &Snapshot) -> bool {
+    let serves =
+        |it: &TargetName| scene.view.backup_targets.contains_key(it) && scene.world.buckets.serves(it, snapshot);
     (snapshot.on_nodes && scene.well.iter().any(|host| is_whole_on(scene.world, *host, snapshot)))
-        || snapshot.buckets.iter().any(|bucket| scene.world.buckets.serves(bucket, snapshot))
+        || snapshot.buckets.iter().any(serves)
 }
 
 pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdicts) {
