@@ -35,7 +35,11 @@ pub(in crate::search) async fn up(mut user: User) -> Option<()> {
     let last = user.with_history(|history| history.app_files.get(user.team).cloned());
     let mut file = last.filter(|_| user.careful.is_none()).unwrap_or_else(|| template(&mut user));
     let mark = format!("m{}", user.with_history(|history| history.next()));
-    if file.password.is_some() && user.dares(0.3) {
+    // Marks identify releases, so only one template can be deployed without any.
+    let unmarked = (part_name(&user, STORE), String::new());
+    let needs_marks = file.parts[0].file.mark.is_empty()
+        && user.with_history(|it| !it.app_files.contains_key(user.team) && it.releases.contains_key(&unmarked));
+    if file.password.is_some() && user.dares(0.3) && !needs_marks {
         file.password = Some(password(&mut user));
     } else {
         change(&mut user, &mut file, &mark);
