@@ -173,6 +173,49 @@ fn a_part_takes_over_a_volume_that_a_running_part_has_dropped() {
 }
 
 #[test]
+fn a_part_gets_its_data_back_while_a_later_part_with_its_other_name_runs() {
+    let mut hosts = Hosts::new();
+    let on_first = |key, fields: &str| database(key, &format!("{fields} nodes: [{{name: n1}}],"), "data");
+    hosts.up(&on_first("db", "")).unwrap();
+    hosts.up(&on_first("pg", "renamedFrom: db,")).unwrap();
+    hosts.0[0].node.request(Request::Delete { service: name("shop-pg"), keep_data: false }).unwrap();
+    hosts.run();
+    assert_eq!(hosts.up(&on_first("pg", "")).unwrap(), ["shop-pg-0: shop-pg-0/data"]);
+
+    // The second `pg` runs until `db` is healthy.
+    let back = Up { allows_empty_volumes: true, ..request("v1", &on_first("db", "")) };
+    up(&mut hosts.0[0].node, Up { remove: [name("shop-pg")].into(), ..back }).unwrap();
+    assert_eq!(hosts.run(), ["shop-db-0: shop-db-0/data"]);
+}
+
+#[test]
+fn a_part_takes_a_shared_volume_back_while_another_one_is_in_use() {
+    let mut hosts = Hosts::new();
+    let app = |shared: &str, web: &str| {
+        let worker = "sharedVolumes: [{name: tmp, path: tmp}]";
+        let web = format!("{web}: [{{name: uploads, path: uploads}}]");
+        format!("sharedVolumes: {{tmp: {{}}, {shared}}}, services: {{worker: {{{worker}}}, web: {{{web}}}}}")
+    };
+    hosts.0[0].node.request(Request::DrainNode { node: NodeName::new("n2").unwrap() }).unwrap();
+    hosts.up(&app("", "volumes")).unwrap();
+    hosts.up(&app("uploads: {renamedFrom: web/uploads}", "sharedVolumes")).unwrap();
+    assert_eq!(hosts.volumes(), ["shop-shared-0/tmp", "shop-shared-0/uploads"]);
+
+    roll_back(&mut hosts.0[0].node, Some(1), &[]).unwrap();
+    assert!(hosts.run().contains(&"shop-web-0: shop-web-0/uploads".to_owned()));
+}
+
+#[test]
+fn a_volume_that_a_running_part_has_dropped_can_be_deleted() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data}, {path: cache, name: cache")).unwrap();
+    hosts.up(&database("db", "", "data")).unwrap();
+    let which = WhichVolumes { service: name("shop-db"), index: None, name: None, node: None, unused: true };
+    hosts.0[0].node.request(Request::DeleteVolumes { which, now: true }).unwrap();
+    assert_eq!((hosts.run(), hosts.volumes()), (vec![], vec!["shop-db-0/data".to_owned()]));
+}
+
+#[test]
 fn a_replacement_starts_empty_only_on_request() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data")).unwrap();

@@ -210,9 +210,7 @@ impl ClusterState {
 
     /// The renames that this node can carry out now.
     pub(super) fn due_renames(&self) -> Vec<(VolumeId, VolumeChange)> {
-        let is_free = |id: &VolumeId| {
-            (!self.is_used_here(&id.instance) || self.is_dropped_here(id)) && !self.has_open_transfer(&id.instance)
-        };
+        let is_free = |id: &VolumeId| !self.is_volume_used_here(id) && !self.has_open_transfer(&id.instance);
         let due = self.reports.volumes_on(&self.me).iter().filter_map(|held| {
             let new = self.due_name(&held.id)?;
             let is_there = self.is_current_copy(&self.me, held) && !self.reports.is_missing(&self.me, &held.id);

@@ -9,10 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeId};
+use narun_crdt::revision::VolumeKey;
 use narun_crdt::roster::InstanceReport;
 use narun_spec::app::owner_name;
 use narun_spec::{Place, Placement, RunMode, ServiceSpec, SharedVolume};
 
+use super::renames::keys;
 use crate::ClusterState;
 use crate::services::placement::Withheld;
 use crate::services::{Rev, Service};
@@ -109,16 +111,22 @@ impl ClusterState {
 
     /// Whether a process on this node may have an instance's volumes open, or is about to.
     pub(crate) fn is_used_here(&self, instance: &InstanceId) -> bool {
-        self.is_mounted_here(instance, |_| true)
+        self.runs_here(instance) || !self.sharing_here(&instance.service, |_| true).is_empty()
     }
 
-    /// Like [`Self::is_used_here`], but other shared volumes of the same owner do not count.
+    /// Like [`Self::is_used_here`], but processes that have only other volumes do not count.
     pub(crate) fn is_volume_used_here(&self, id: &VolumeId) -> bool {
-        let is_orphan =
-            self.services.get(&id.instance.service).is_some_and(|it| it.current.revision.origin != id.origin);
+        let owner = &id.instance.service;
+        let is_orphan = self.services.get(owner).is_some_and(|it| it.current.revision.origin != id.origin);
         let others = self.renames.other_ids(id);
         let counts = |mount: &SharedVolume| !is_orphan && others.iter().chain([id]).any(|it| it.name == mount.name);
-        self.is_mounted_here(&id.instance, counts) || (is_orphan && self.has_deleted_sharer(&id.instance.service))
+        (self.runs_here(&id.instance) && !self.is_dropped_here(id))
+            || !self.sharing_here(owner, counts).is_empty()
+            || (is_orphan && self.has_deleted_sharer(owner))
+    }
+
+    fn runs_here(&self, InstanceId { service, index }: &InstanceId) -> bool {
+        self.instances.is_active(service, *index) || self.runs.has_attempts(service)
     }
 
     /// Whether this node still has a process of a sharer that was deleted, and has been created again since.
@@ -130,27 +138,17 @@ impl ClusterState {
         })
     }
 
-    /// Whether a volume's service no longer declares it, and all its processes on this node have started without it.
-    pub(super) fn is_dropped_here(&self, id: &VolumeId) -> bool {
-        let name = &id.instance.service;
-        let Some(service) = self.services.get(name).filter(|it| !it.owns_shared_volumes()) else { return false };
-        let others = self.renames.other_ids(id);
-        let names = || others.iter().filter(|it| it.instance.service == *name).chain([id]).map(|it| &it.name);
-        let lacks = |rev: &Rev| rev.spec.volumes.iter().all(|volume| names().all(|name| *name != volume.name));
+    /// Whether a volume's service no longer declares it, and all its processes on this node have started without it. A
+    /// later service of the same name has other volumes, even if their names are equal.
+    fn is_dropped_here(&self, id: &VolumeId) -> bool {
+        let (name, key) = (&id.instance.service, VolumeKey::of(id));
+        let Some(service) = self.services.get(name) else { return false };
+        let others = self.renames.others(&key);
+        let lacks = |rev: &Rev| keys(&rev.spec, rev.revision.origin).all(|(it, _)| it != key && !others.contains(&it));
         let has_started_without = |hash| service.history.iter().find(|rev| rev.launch_hash == hash).is_some_and(lacks);
         lacks(&service.current)
             && !self.runs.has_attempts(name)
             && self.instances.launch_hashes(name).all(has_started_without)
-    }
-
-    fn is_mounted_here(
-        &self,
-        InstanceId { service, index }: &InstanceId,
-        counts: impl Fn(&SharedVolume) -> bool,
-    ) -> bool {
-        self.instances.is_active(service, *index)
-            || self.runs.has_attempts(service)
-            || !self.sharing_here(service, counts).is_empty()
     }
 
     /// The problem of a sharer whose owner was deleted.
