@@ -323,9 +323,12 @@ impl Engine {
                 self.dirty.secret_readers.extend(secrets.cloned());
             }
             self.apply_mutations(out);
-            // Other parts whose hold has changed are settled in the next round.
+            // Other parts whose hold has changed are settled in the next round, and so are those that it lets rename.
             let held = self.cluster.apps.set_holds(self.cluster.app_holds(&dirty));
-            self.dirty.services.extend(held.into_iter().filter(|name| !dirty.contains(name)));
+            let renames = |name: &ServiceName| {
+                self.cluster.services.get(name).is_some_and(|it| !self.cluster.unrenamed(it).is_empty())
+            };
+            self.dirty.services.extend(held.into_iter().filter(|name| !dirty.contains(name) || renames(name)));
             if self.dirty.has_blobs() {
                 self.settle_copies(out);
             }
@@ -451,6 +454,9 @@ impl Engine {
         let (renames, services, data_dir) =
             (&self.cluster.renames, &self.cluster.services, &self.cluster.config.data_dir);
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
+        let volumes = self.cluster.reports.volumes_on(&self.cluster.me);
+        // The assignments may not show yet that the wait has ended, and the volume would be created empty.
+        let unrenamed = service.filter(|it| self.cluster.has_deferred_rename(it)).map(|it| it.current.launch_hash);
         let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
         let starts_first = service.is_some_and(|service| self.cluster.starts_first_here(service));
         let working_ports = service.map(|service| self.cluster.working_ports(service)).unwrap_or_default();
@@ -470,13 +476,15 @@ impl Engine {
                 lease: self.cluster.lease_drain_time(name),
                 proxies: &self.components.proxies,
             },
-            is_executable: &|rev: &Rev, program: &Program<'_>| program.is_here(rev, resources) && held(rev).is_none(),
+            is_executable: &|rev: &Rev, program: &Program<'_>| {
+                program.is_here(rev, resources) && held(rev).is_none() && unrenamed != Some(rev.launch_hash)
+            },
             trouble: &|rev: &Rev, program: &Program<'_>| {
                 program.trouble(rev, resources).or_else(|| held(rev).map(ToString::to_string))
             },
             has_failed: pre_deploys.has_failed(name),
             secrets: &|rev: &Rev| secrets.given(rev),
-            follow_renames: &|plan| renames.follow(services, &Layout::new(data_dir), plan),
+            follow_renames: &|plan| renames.follow(services, volumes, &Layout::new(data_dir), plan),
         };
         self.cluster.instances.settle(name, self.cluster.services.get(name), &around, &mut self.rng, out);
         self.shorten_blocking_drains(name);

@@ -56,11 +56,20 @@ impl ClusterState {
 
     /// Whether a part has not run its current revision, and waits for another part or for its own `preDeploy`.
     pub(super) fn is_waiting_part(&self, name: &ServiceName) -> bool {
-        self.services.get(name).filter(|service| service.wants_instances()).is_some_and(|service| {
-            let lacks_command = !service.current.spec.pre_deploy.is_empty() && !self.is_pre_deployed(service);
-            (lacks_command || self.apps.hold(name).is_some())
-                && self.outcomes(service).health(&service.current) != Some(RevisionHealth::Healthy)
-        })
+        self.services.get(name).is_some_and(|service| self.waits_to_start(service, self.apps.hold(name).is_some()))
+    }
+
+    /// Like [`Self::is_waiting_part`], for any service, and also before the holds of its new revision are stored.
+    pub(crate) fn is_waiting(&self, service: &Service) -> bool {
+        let hold = self.apps.part_of(&service.name).and_then(|of| self.find_hold(self.apps.get(&of.app), service));
+        self.waits_to_start(service, hold.is_some())
+    }
+
+    fn waits_to_start(&self, service: &Service, is_held: bool) -> bool {
+        let lacks_command = || !service.current.spec.pre_deploy.is_empty() && !self.is_pre_deployed(service);
+        service.wants_instances()
+            && (is_held || lacks_command())
+            && self.outcomes(service).health(&service.current) != Some(RevisionHealth::Healthy)
     }
 
     /// What a part waits for among the others.

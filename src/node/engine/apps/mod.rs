@@ -29,6 +29,8 @@ mod storage_tests;
 mod tests;
 mod undo;
 mod up;
+#[cfg(test)]
+mod update_tests;
 pub mod view;
 #[cfg(test)]
 mod volume_tests;

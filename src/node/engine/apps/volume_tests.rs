@@ -28,7 +28,7 @@ pub(super) struct Hosts(pub(super) [Host; 2]);
 
 impl Host {
     /// Carries out the pending effects, and returns what has started with which content. No port is open.
-    fn obey(&mut self) -> Vec<String> {
+    pub(super) fn obey(&mut self) -> Vec<String> {
         let mut started = Vec::new();
         loop {
             for run in self.node.take(|it| if let Effect::Probe(probe) = it { Some(probe.name) } else { None }) {

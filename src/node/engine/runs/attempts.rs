@@ -441,7 +441,8 @@ impl Engine {
                         }
                         if attempt.job.is_none() {
                             let layout = Layout::new(&self.cluster.config.data_dir);
-                            self.cluster.renames.follow(&self.cluster.services, &layout, &mut plan);
+                            let here = self.cluster.reports.volumes_on(&self.cluster.me);
+                            self.cluster.renames.follow(&self.cluster.services, here, &layout, &mut plan);
                         }
                         self.cluster.reports.require_volumes(&self.cluster.me, &mut plan);
                         attempt.build_dir = plan.build_dir();

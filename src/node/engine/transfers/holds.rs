@@ -121,7 +121,7 @@ impl ClusterState {
         }
         let instance = InstanceId { service: service.name.clone(), index };
         let missing = || self.missing_volume(service, index, node).map(|id| Withheld::Missing(id.name.clone()));
-        let unrenamed = || Some(Withheld::Unrenamed(Box::new(self.unrenamed_on(service, index, node).pop()?.clone())));
+        let unrenamed = || Some(Withheld::Unrenamed(Box::new(self.awaited_rename(service, index, node)?.clone())));
         let elsewhere =
             || self.volume_elsewhere(service, index, node).map(|(_, id)| Withheld::Missing(id.name.clone()));
         self.transfer_hold(service, instance, node).or_else(missing).or_else(unrenamed).or_else(elsewhere)

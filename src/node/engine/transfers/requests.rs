@@ -187,6 +187,8 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
         return Err(Refusal::conflict(format!("`{instance}` is already on `{name}`")));
     }
     let to = cluster.other_node(service, places, &current, &[])?;
+    cluster.check_restartable(instance, from)?;
+    cluster.check_leavable(instance, from)?;
     Ok(cluster.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
 }
 
@@ -214,6 +216,7 @@ fn plan_restore(
     let (id, instance) = (new_transfer_id(out), &places.instance);
     let service = cluster.transferable(instance)?;
     let current = cluster.current_place(service, places)?;
+    current.0.map_or(Ok(()), |from| cluster.check_restartable(instance, &from))?;
     let volumes = service.current.spec.volumes.iter().map(|volume| &volume.name);
     let volumes: Vec<&VolumeName> = volumes.filter(|name| volume.is_none_or(|volume| volume == *name)).collect();
     if let Some(volume) = volume.filter(|_| volumes.is_empty()) {
@@ -234,6 +237,7 @@ fn plan_restore(
         Some(from) if places.to.is_none() || places.to == current.1 => from,
         _ => cluster.other_node(service, places, &current, &sources)?,
     };
+    alive.filter(|from| *from != to).map_or(Ok(()), |from| cluster.check_leavable(instance, &from))?;
     let mut left = cluster.volumes_of(service).filter(|(node, held)| {
         let is_filled = sources.iter().any(|source| source.volume == held.id.name);
         (Some(**node), &held.id.instance) == (alive, instance) && **node != to && !is_filled

@@ -100,7 +100,7 @@ impl ClusterState {
         meant.retain(|name| volumes.len() == 1 || !narun_spec::image_volumes::is_of_image(name));
         let sources: Vec<Source> = match (&snapshots[..], &meant[..]) {
             ([], _) => {
-                return Err(Refusal::not_found(format!("no complete snapshot `{id}`"))
+                return Err(Refusal::not_found(format!("the snapshot `{id}` does not exist, or is not complete yet"))
                     .hint("`narun volume snapshots` lists the snapshots"));
             }
             ([snapshot], [volume]) if service.current.spec.volumes.iter().all(|it| it.name != name_of(snapshot)) => {

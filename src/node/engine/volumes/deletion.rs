@@ -44,7 +44,10 @@ pub(crate) fn delete_volumes(cluster: &ClusterState, which: &WhichVolumes, now: 
 pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out: &mut Out) -> Answer {
     let found = cluster.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted))?;
     let mut newest: BTreeMap<(NodeKey, VolumeId), (bool, HeldVolume)> = BTreeMap::new();
-    for (node, held) in found.into_iter().filter(|(node, held)| !cluster.node_settings.purged(node).contains(held)) {
+    let has_data = |(node, held): &(NodeKey, HeldVolume)| {
+        !cluster.node_settings.purged(node).contains(held) || cluster.is_copy_used(node, held)
+    };
+    for (node, held) in found.into_iter().filter(has_data) {
         let is_pending = cluster.reports.volumes_on(&node).contains(&held);
         let known = newest.entry((node, held.id.clone())).or_insert_with(|| (is_pending, held.clone()));
         *known = known.clone().max((is_pending, held));
@@ -69,6 +72,7 @@ pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out
     let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
     request_changes(cluster, meant, out, |settings, held, is_present| {
         settings.discarded.retain(|other| other != held);
+        settings.purged.retain(|other| other != held);
         if !is_present && !settings.undeleted.contains(held) {
             settings.undeleted.push(held.clone());
         }
@@ -122,6 +126,11 @@ impl ClusterState {
         Ok(meant.map(|one| (one.node_key, HeldVolume { id: one.id, since: one.since })).collect())
     }
 
+    /// Whether a running instance uses this copy of a volume, and not a later one.
+    fn is_copy_used(&self, node: &NodeKey, held: &HeldVolume) -> bool {
+        self.reports.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
+    }
+
     /// The volumes that a deletion affects. Fails if one of them is in use.
     pub(crate) fn volumes_to_delete(&self, which: &WhichVolumes, now: bool) -> Result<Selected, Refusal> {
         let meant = self.select(which, |state| match state {
@@ -133,9 +142,7 @@ impl ClusterState {
         if now && meant.is_empty() {
             return self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted));
         }
-        let is_used = |(node, held): &&(NodeKey, HeldVolume)| {
-            self.reports.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
-        };
+        let is_used = |(node, held): &&(NodeKey, HeldVolume)| self.is_copy_used(node, held);
         let Some((node, held)) = meant.iter().find(is_used) else { return Ok(meant) };
         let text = format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.shown(node), held.id.name);
         let hint = match meant.iter().all(|one| is_used(&one)) {
@@ -159,10 +166,11 @@ impl ClusterState {
         });
         blocked.map(|(node, held)| {
             let (id, shown) = (&held.id, self.shown(node));
-            let mut hint = format!("`narun service stop {}` completes the deletion", service.name);
-            if !self.node_settings.purged(node).contains(held) {
-                hint += &format!("; `narun volume undelete {id} --node {shown}` keeps the data");
-            }
+            let hint = format!(
+                "`narun service stop {}` completes the deletion; `narun volume undelete {id} --node {shown}` keeps \
+                 the data",
+                service.name
+            );
             let message =
                 format!("was deleted, but is in use on `{shown}`; it gets no backups, and goes with the next stop");
             Problem { subject: id.to_string(), code: ProblemCode::VolumeDeletionPending, message, hint }

@@ -6,8 +6,8 @@
 //! `transfers` gives an instance other volumes, and the node of the replaced ones sets them aside in the same way.
 //! `missing` notices data that has vanished in any other way, and `elsewhere` data that another node may have.
 //! `renames` keeps the data when its name changes, and `comparison` checks a deploy for that, as `placement` does for a
-//! change of nodes. `shared` has the rules for volumes that several parts mount, and `of_images` those for an image's
-//! `VOLUME`.
+//! change of nodes. `shared` has the rules for volumes that several parts mount, `of_images` those for an image's
+//! `VOLUME`, and `updates` those for the volumes of an earlier revision that is still needed.
 
 pub(crate) mod comparison;
 pub(crate) mod deletion;
@@ -17,6 +17,7 @@ pub(crate) mod of_images;
 pub(crate) mod placement;
 pub(crate) mod renames;
 pub(crate) mod shared;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -325,7 +326,7 @@ impl ClusterState {
                 None => VolumeState::Orphaned,
                 Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
                 Some(_) if self.replaced(node, held).is_some() => VolumeState::Unused,
-                Some(service) if is_wanted(service) => VolumeState::Idle,
+                Some(service) if is_wanted(service) || self.is_needed_by_earlier(node, &held.id) => VolumeState::Idle,
                 Some(service)
                     if service.owns_shared_volumes()
                         && !self.services.declares(&VolumeKey::of(current.as_ref().unwrap_or(&held.id))) =>
@@ -380,7 +381,7 @@ impl ClusterState {
             revision.origin == id.origin && is_given
         };
         let mut running = self.users_on(node, &id.instance).filter(|one| one.pid.is_some());
-        running.any(has_it) && self.nodes.status(node).0 != NodeStatus::Down
+        (running.any(has_it) || self.is_mounted_by_earlier(node, id)) && self.nodes.status(node).0 != NodeStatus::Down
     }
 }
 

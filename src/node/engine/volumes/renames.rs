@@ -119,10 +119,14 @@ impl Renames {
         declared.filter(|_| !services.declares(&VolumeKey::of(id)))
     }
 
-    /// Gives the launch of an earlier revision its volumes under their current names.
-    pub(crate) fn follow(&self, services: &Services, layout: &Layout, plan: &mut LaunchPlan) {
+    /// Gives the launch of an earlier revision its volumes under their current names, except those that are still
+    /// `here` under the earlier ones.
+    pub(crate) fn follow(&self, services: &Services, here: &[HeldVolume], layout: &Layout, plan: &mut LaunchPlan) {
+        let is_here = |id: &VolumeId| here.iter().any(|held| held.id == *id);
         for volume in &mut plan.volumes {
             if let Some(id) = self.successor(services, &volume.id) {
+                let former = self.other_ids(&id).into_iter().find(|former| is_here(former) && !is_here(&id));
+                let id = former.unwrap_or(id);
                 (volume.folder, volume.id) = (layout.volume(&id), id);
             }
         }
@@ -154,7 +158,7 @@ impl ClusterState {
     }
 
     /// The current volumes of a service that their nodes have under other names.
-    pub(super) fn unrenamed(&self, service: &Service) -> Vec<(&NodeKey, &HeldVolume)> {
+    pub(crate) fn unrenamed(&self, service: &Service) -> Vec<(&NodeKey, &HeldVolume)> {
         if self.renames.by_name.is_empty() {
             return Vec::new();
         }
@@ -177,6 +181,21 @@ impl ClusterState {
         let here =
             self.unrenamed(service).into_iter().filter(|(at, held)| *at == node && held.id.instance.index == index);
         here.map(|(_, held)| &held.id).collect()
+    }
+
+    /// The volume for whose rename an instance must stop or wait. An earlier revision keeps running on the volumes of
+    /// its own service until the current one may start. Other renames cannot wait, because the part that runs
+    /// `preDeploy`, or one that it depends on, may need their data.
+    pub(crate) fn awaited_rename(&self, service: &Service, index: u32, node: &NodeKey) -> Option<&VolumeId> {
+        let is_deferred = || !service.owns_shared_volumes() && self.is_waiting(service);
+        let mut unrenamed = self.unrenamed_on(service, index, node).into_iter();
+        unrenamed.rfind(|id| id.instance.service != service.name || !is_deferred())
+    }
+
+    /// Whether an instance on this node could start, although one of its volumes still has a former name.
+    pub(crate) fn has_deferred_rename(&self, service: &Service) -> bool {
+        let mut mine = self.assignments.get(&service.name).into_iter().flatten().filter(|it| it.is_of(&self.me));
+        mine.any(|it| !self.unrenamed_on(service, it.index, &self.me).is_empty())
     }
 
     /// Refuses to bring back a deleted service whose data another service has taken over.

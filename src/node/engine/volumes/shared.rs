@@ -58,7 +58,7 @@ impl ClusterState {
     }
 
     /// The other parts of an owner's app. Both may have been deleted. Empty for any other service.
-    fn parts_beside(&self, owner: &ServiceName) -> impl Iterator<Item = &ServiceName> + use<'_> {
+    pub(super) fn parts_beside(&self, owner: &ServiceName) -> impl Iterator<Item = &ServiceName> + use<'_> {
         let is_owner = self.services.get(owner).is_none_or(Service::owns_shared_volumes);
         let app = self.apps.part_of(owner).filter(|_| is_owner).map(|of| &of.app);
         let app = app.and_then(|app| Some((app, owner_name(app).filter(|it| it == owner)?)));

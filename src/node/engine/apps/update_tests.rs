@@ -1,0 +1,214 @@
+//! Tests of the volumes that an earlier revision needs during an update, on two nodes that are driven by hand.
+
+use std::time::Duration;
+
+use narun_core::ids::InstanceId;
+use narun_core::plan::{Ended, ProcessEvent};
+use narun_core::refusal::RefusalCode;
+use narun_gossip_core::event::NetworkEvent;
+
+use super::tests::{request, up};
+use super::volume_tests::Hosts;
+use crate::effect::{Effect, Response};
+use crate::input::{Input, Request, WhichVolumes};
+use crate::solo_cluster::name;
+use crate::tests::exchange;
+use crate::transfers::{Places, TransferRequest};
+use crate::view::VolumeState::{self, Deleting, Idle, Unused, Used};
+
+const X: &str = "{name: x, path: x}";
+const BOTH: &str = "{name: x, path: x}, {name: y, path: y}";
+const RENAMED: &str = "{name: z, path: x, renamedFrom: x}";
+
+/// These nodes have no ledger, so the command never runs.
+const WAITS: &str = "preDeploy: [migrate],";
+
+/// A check that these nodes never pass.
+const FAILS: &str = "health: {tcp: {port: 80}}, rollback: never,";
+
+impl Hosts {
+    fn with(volumes: &str) -> Self {
+        let mut hosts = Self::new();
+        hosts.update("", volumes);
+        hosts
+    }
+
+    /// Deploys `db` on the first node, and returns what has started.
+    fn update(&mut self, fields: &str, volumes: &str) -> Vec<String> {
+        let spec = format!("{{name: db, tag: v1, nodes: [{{name: n1}}], {fields} volumes: [{volumes}]}}");
+        self.0[0].node.deploy(&spec).unwrap();
+        self.run()
+    }
+
+    /// The states of all volumes, as the second node sees them.
+    fn states(&self) -> Vec<VolumeState> {
+        self.0[1].node.engine.view().volumes.iter().map(|volume| volume.state).collect()
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        self.0[1].node.engine.view().instances.iter().filter_map(|instance| instance.pid).collect()
+    }
+
+    /// The number of volumes that `volume delete --unused --now` selects.
+    fn delete_unused(&mut self, service: &str) -> usize {
+        let which = WhichVolumes { unused: true, ..all_of(service) };
+        let answer = self.0[1].node.request(Request::DeleteVolumes { which, now: true });
+        let Ok(Response::VolumesChanged(volumes)) = answer else { panic!("{answer:?}") };
+        volumes.len()
+    }
+
+    fn transfer_refusal(&mut self, request: TransferRequest) -> Option<RefusalCode> {
+        self.0[1].node.request(Request::Transfer(Box::new(request))).err().map(|refusal| refusal.code)
+    }
+
+    fn move_refusal(&mut self, service: &str) -> Option<RefusalCode> {
+        self.transfer_refusal(TransferRequest::Move { places: first_of(service), dry_run: true })
+    }
+
+    fn pre_deploy_succeeds(&mut self, service: &str) {
+        let engine = &mut self.0[0].node.engine;
+        engine.cluster.pre_deploys.pretend_done(&engine.cluster.services.get(&name(service)).unwrap().current);
+        engine.dirty.services.insert(name(service));
+    }
+}
+
+fn all_of(service: &str) -> WhichVolumes {
+    WhichVolumes { service: name(service), index: None, name: None, node: None, unused: false }
+}
+
+fn first_of(service: &str) -> Places {
+    Places { instance: InstanceId { service: name(service), index: 0 }, from: None, to: None }
+}
+
+/// An app whose only part mounts these shared volumes.
+fn sharing(fields: &str, names: &[&str]) -> String {
+    let list = |item: fn(&&str) -> String| names.iter().map(item).collect::<Vec<_>>().join(", ");
+    let (declared, mounts) = (list(|it| format!("{it}: {{}}")), list(|it| format!("{{name: {it}, path: {it}}}")));
+    let web = format!("{fields} sharedVolumes: [{mounts}]");
+    format!("sharedVolumes: {{{declared}}}, services: {{web: {{{web}}}}}")
+}
+
+#[test]
+fn a_volume_of_the_revision_that_runs_is_not_unused_while_its_node_is_down() {
+    let mut hosts = Hosts::with(BOTH);
+    hosts.update(WAITS, X);
+    assert_eq!(hosts.states(), [Used, Used]);
+    let first = hosts.0[0].node.engine.cluster.me;
+    hosts.0[1].node.input(Input::Network(NetworkEvent::Broken(first)));
+    hosts.0[1].node.wait(Duration::from_secs(100));
+    assert_eq!((hosts.states(), hosts.delete_unused("db")), (vec![Idle, Idle], 0));
+}
+
+#[test]
+fn a_dropped_volume_is_unused_only_once_the_update_has_worked() {
+    let mut hosts = Hosts::with(BOTH);
+    hosts.update(FAILS, X);
+    assert_eq!((hosts.states(), hosts.delete_unused("db")), (vec![Used, Idle], 0));
+    hosts.update("", X);
+    assert_eq!((hosts.states(), hosts.delete_unused("db")), (vec![Used, Unused], 1));
+}
+
+#[test]
+fn a_shared_volume_is_used_while_a_part_runs_an_earlier_revision_with_it() {
+    let mut hosts = Hosts::new();
+    hosts.up(&sharing("", &["x", "y"])).unwrap();
+    hosts.up(&sharing(WAITS, &["x"])).unwrap();
+    assert_eq!((hosts.states(), hosts.delete_unused("shop-shared")), (vec![Used, Used], 0));
+    assert_eq!(hosts.move_refusal("shop-shared"), Some(RefusalCode::Conflict));
+}
+
+#[test]
+fn a_shared_volume_is_used_until_the_replaced_process_has_exited() {
+    let mut hosts = Hosts::new();
+    hosts.0[0].node.request(Request::DrainNode { node: "n2".parse().unwrap() }).unwrap();
+    hosts.up(&sharing("order: start-first,", &["x", "y"])).unwrap();
+    let [first, second] = &mut hosts.0;
+    up(&mut first.node, request("v1", &sharing("order: start-first,", &["x"]))).unwrap();
+    for _ in 0..20 {
+        first.node.obey_keeping(|it| matches!(it, Effect::Signal { .. } | Effect::Kill { .. } | Effect::ListVolumes));
+        first.node.wait(Duration::from_millis(300));
+    }
+    exchange(&mut first.node, &mut second.node);
+    assert_eq!(hosts.states(), [Used, Used]);
+}
+
+#[test]
+fn an_immediate_deletion_can_be_withdrawn_while_the_volume_is_in_use() {
+    let mut hosts = Hosts::with(X);
+    hosts.0[0].node.request(Request::Stop { service: name("db") }).unwrap();
+    hosts.run();
+    hosts.0[1].node.request(Request::DeleteVolumes { which: all_of("db"), now: true }).unwrap();
+    hosts.0[0].node.request(Request::Start { service: name("db") }).unwrap();
+    hosts.0[0].obey();
+    hosts.run();
+    assert_eq!(hosts.states(), [Deleting]);
+    hosts.0[1].node.request(Request::UndeleteVolumes(all_of("db"))).unwrap();
+    hosts.0[1].node.request(Request::Stop { service: name("db") }).unwrap();
+    hosts.run();
+    assert_eq!((hosts.states(), hosts.volumes()), (vec![Idle], vec!["db-0/x".to_owned()]));
+}
+
+#[test]
+fn no_transfer_stops_an_instance_whose_successor_cannot_start() {
+    let mut hosts = Hosts::with(X);
+    assert_eq!(hosts.move_refusal("db"), None);
+    hosts.update(WAITS, X);
+    assert_eq!(hosts.move_refusal("db"), Some(RefusalCode::Conflict));
+    let restore = TransferRequest::Restore { places: first_of("db"), volume: None, snapshot: None, dry_run: true };
+    assert_eq!(hosts.transfer_refusal(restore), Some(RefusalCode::Conflict));
+    hosts.0[0].node.request(Request::Stop { service: name("db") }).unwrap();
+    hosts.run();
+    assert_eq!(hosts.move_refusal("db"), None);
+}
+
+#[test]
+fn no_move_prevents_the_rollback_of_an_update() {
+    let rolls_back = FAILS.replace("never", "auto");
+    for (fields, volumes, is_refused) in [(FAILS, BOTH, false), (FAILS, X, true), (&rolls_back, BOTH, true)] {
+        let mut hosts = Hosts::with(BOTH);
+        hosts.update(fields, volumes);
+        assert_eq!(hosts.move_refusal("db"), is_refused.then_some(RefusalCode::Conflict), "{fields} {volumes}");
+    }
+}
+
+#[test]
+fn a_rename_waits_for_pre_deploy() {
+    let mut hosts = Hosts::with(X);
+    assert_eq!(hosts.update(WAITS, RENAMED), [""; 0]);
+    assert_eq!((hosts.pids().len(), hosts.volumes()), (1, vec!["db-0/x".to_owned()]));
+    hosts.pre_deploy_succeeds("db");
+    assert_eq!((hosts.run(), hosts.volumes()), (vec!["db-0: db-0/x".to_owned()], vec!["db-0/z".to_owned()]));
+}
+
+#[test]
+fn a_rename_waits_for_the_pre_deploy_of_another_part() {
+    let app = |fields: &str, volume: &str| {
+        let node = "nodes: [{name: n1}]";
+        format!("{fields} services: {{web: {{{node}}}, worker: {{{node}, volumes: [{volume}]}}}}")
+    };
+    let mut hosts = Hosts::new();
+    hosts.up(&app("", X)).unwrap();
+    assert_eq!(hosts.up(&app(WAITS, RENAMED)).unwrap(), [""; 0]);
+    assert_eq!((hosts.pids().len(), hosts.volumes()), (2, vec!["shop-worker-0/x".to_owned()]));
+    hosts.pre_deploy_succeeds("shop-web");
+    assert_eq!(hosts.run(), ["shop-worker-0: shop-worker-0/x"]);
+    assert_eq!(hosts.volumes(), ["shop-worker-0/z"]);
+}
+
+#[test]
+fn an_instance_that_crashes_while_a_rename_waits_keeps_its_data() {
+    for is_scanning in [false, true] {
+        let mut hosts = Hosts::with(X);
+        hosts.update(WAITS, RENAMED);
+        let node = &mut hosts.0[0].node;
+        if is_scanning {
+            // No volume is renamed during a scan.
+            node.engine.cluster.volumes.look();
+        }
+        let run = node.engine.view().instances[0].run.unwrap();
+        let ended = Ended { code: Some(1), at: node.now.wall, ..Ended::default() };
+        node.input(Input::Process(ProcessEvent::Exited { run, ended }));
+        node.wait(Duration::from_secs(5));
+        assert_eq!((hosts.run(), hosts.volumes().len()), (vec!["db-0: db-0/x".to_owned()], 1));
+    }
+}
