@@ -217,9 +217,11 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         let volume = new[0].layout.volumes().join("db-0/data");
         assert!(fs::read(volume.join("table")).unwrap() == noise(1, 3 << 20));
 
-        // Repeating the command takes nothing away, and neither does the new cluster's retention.
+        // Repeating the command takes nothing away, and neither does the new cluster's retention. The ID is needed
+        // because the restored schedule may have stored a backup of the new cluster already.
+        let id = text(&restored["id"]);
         fs::write(volume.join("orders"), "third").unwrap();
-        new[0].ok(&["restore", "--target", "offsite", "--node", "n1=fresh", "--yes"]);
+        new[0].ok(&["restore", "--target", "offsite", "--backup", &id, "--node", "n1=fresh", "--yes"]);
         assert_eq!(fs::read_to_string(volume.join("orders")).unwrap(), "third");
         // The restored schedule would compete with the backups below.
         new[0].ok(&["backup", "--target", "offsite", "--schedule", ""]);
@@ -230,6 +232,7 @@ fn a_cluster_is_rebuilt_from_the_bucket_and_the_passphrase_alone() {
         new[0].ok(&["backup", "--target", "offsite"]);
         let stored = new[0].json(&["backup-target", "snapshots", "offsite"]);
         assert_eq!(stored.as_array().unwrap().iter().filter(|it| it["cluster"].is_string()).count(), 2, "{stored}");
+        new[0].run(&["restore", "--target", "offsite", "--yes"]).refused(1, &[&id, "--backup"]);
         new[0].ok(&["backup-target", "check", "offsite"]);
     });
 }
