@@ -101,6 +101,8 @@ struct Story {
     /// The slots that had a run, and those that the history has shown as a run or in a gap.
     started: Vec<Slot>,
     recorded: BTreeSet<Slot>,
+    /// The due slots of revisions that were deployed and deleted during one outage.
+    withdrawn: BTreeSet<Slot>,
 }
 
 impl Story {
@@ -109,8 +111,8 @@ impl Story {
         // Changes happen between two seconds, so that no slot coincides with one.
         solo.wait(SECOND * 3 / 2);
         solo.node.deploy(&json!(base()).to_string()).unwrap();
-        let mut story =
-            Self { solo, fields: base(), due: BTreeSet::new(), started: Vec::new(), recorded: BTreeSet::new() };
+        let [due, recorded, withdrawn] = Default::default();
+        let mut story = Self { solo, fields: base(), due, started: Vec::new(), recorded, withdrawn };
         story.pass(2);
         story
     }
@@ -150,6 +152,17 @@ impl Story {
         }
     }
 
+    /// When the oldest timetable that the ledger lacks was deployed.
+    fn uncommitted_since(&self) -> Option<Slot> {
+        let cluster = &self.solo.node.engine.cluster;
+        let first = cluster.services.get(&name("tick"))?.timetables().into_iter().find(|deployed| {
+            let key =
+                CronKey { is_workflow: false, name: name("tick"), node: deployed.is_per_node.then_some(cluster.me) };
+            self.solo.machine.timeline(&key).is_none_or(|timeline| timeline.deployed < deployed.at)
+        })?;
+        Some(Slot::at(first.at))
+    }
+
     /// A change that the node refuses changes nothing.
     fn change(&mut self, change: Change) {
         let service = name("tick");
@@ -167,7 +180,12 @@ impl Story {
             Change::RollBack => Request::RollBack { service, revision: None },
             Change::Pause(suspended) => Request::Suspend { service, suspended },
             Change::Stop => Request::Stop { service },
-            Change::Delete => Request::Delete { service, keep_data: false },
+            Change::Delete => {
+                if let Some(since) = self.uncommitted_since().filter(|_| self.solo.is_dark) {
+                    self.withdrawn.extend(self.due.difference(&self.recorded).filter(|slot| **slot > since));
+                }
+                Request::Delete { service, keep_data: false }
+            }
             Change::Restore => Request::Restore { service, revision: None },
         };
         self.solo.node.input(crate::input::Input::Request { id: u64::MAX, request });
@@ -177,7 +195,7 @@ impl Story {
         for change in [Change::Restore, Change::Pause(false), Change::Outage(false)] {
             self.change(change);
         }
-        let due = self.due.clone();
+        let due = &self.due - &self.withdrawn;
         self.pass(25);
         let started: BTreeSet<Slot> = self.started.iter().copied().collect();
         assert_eq!(started.len(), self.started.len(), "a slot has two runs: {:?}", self.started);
@@ -186,6 +204,7 @@ impl Story {
             [&Slot(0); 0],
             "slots that were not due have runs"
         );
+        assert!(started.is_disjoint(&self.withdrawn), "slots of a deleted schedule have runs: {started:?}");
         assert_eq!(due.difference(&self.recorded).collect::<Vec<_>>(), [&Slot(0); 0], "slots have no record");
     }
 }
@@ -228,6 +247,23 @@ fn slots_of_a_scope_that_began_and_ended_in_an_outage_run_in_no_other_scope() {
         assert!(story.started.iter().all(|slot| !between.contains(slot)), "{outer}: {:?}", story.started);
         story.check();
     }
+}
+
+#[test]
+fn a_deletion_during_an_outage_withdraws_only_the_slots_that_the_ledger_does_not_know() {
+    let mut story = Story::new();
+    story.change(Change::Set("catchUpWindowSeconds".into(), json!(90)));
+    story.pass(2);
+    story.change(Change::Outage(true));
+    story.pass(11);
+    let known = story.due.clone();
+    story.change(Change::Set("cronSchedule".into(), json!(EXPRESSIONS[2])));
+    story.pass(7);
+    story.change(Change::Delete);
+    story.pass(1);
+    assert!(known.len() >= 2 && !story.withdrawn.is_empty());
+    assert_eq!(story.withdrawn, &story.due - &known);
+    story.check();
 }
 
 #[test]
