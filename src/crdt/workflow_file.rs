@@ -64,7 +64,11 @@ impl WorkflowFile {
 
     /// Decodes the current revision in a document. `None` if the workflow was deleted or written by a later version.
     pub fn of(document: &Content) -> Option<Self> {
-        let body = document.revisions.get(&document.current?).filter(|_| document.deleted_at.is_none())?;
-        minicbor::decode(body).ok()
+        document.deleted_at.is_none().then(|| Self::last_of(document))?
+    }
+
+    /// Decodes the current revision, or the last one of a deleted workflow.
+    pub fn last_of(document: &Content) -> Option<Self> {
+        minicbor::decode(document.revisions.get(&document.current?)?).ok()
     }
 }

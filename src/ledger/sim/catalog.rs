@@ -9,6 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use narun_core::ids::ServiceName;
+use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_ledger::command::{CronKey, LeaseKey};
 use narun_ledger::leader::{Deployed, Wanted, WantedSlots, Wants};
@@ -66,21 +67,30 @@ pub(super) struct Period {
     pub(super) nodes: Vec<usize>,
 }
 
+impl Period {
+    fn wall(&self) -> Wall {
+        EPOCH.plus(Duration::from_millis(self.from))
+    }
+}
+
 impl CronJob {
     pub(super) fn now(&self) -> &Period {
         self.periods.last().expect("a job has a chapter")
     }
 
-    /// The timetables since the last deletion, oldest first, each with the time of its deploy.
+    /// The timetables, oldest first, each with the time of its deploy. A deploy after a deletion repeats the timetable.
     fn timetables(&self) -> Vec<Deployed> {
-        let of_period = |period: &Period| {
-            let at = EPOCH.plus(Duration::from_millis(period.from));
-            Some(Deployed { at, timetable: period.spec.as_ref()?.timetable.clone()?, is_per_node: false })
-        };
-        let mut timetables: Vec<_> = self.periods.iter().rev().map_while(of_period).collect();
-        timetables.reverse();
-        timetables.dedup_by(|later, earlier| later.timetable == earlier.timetable);
-        timetables
+        let of_period = |period: &Period| (period.wall(), period.spec.as_ref().and_then(|spec| spec.timetable.clone()));
+        let mut timetables: Vec<_> = self.periods.iter().map(of_period).collect();
+        timetables.dedup_by(|later, earlier| later.1 == earlier.1);
+        let deployed =
+            |(at, timetable): (_, Option<_>)| Some(Deployed { at, timetable: timetable?, is_per_node: false });
+        timetables.into_iter().filter_map(deployed).collect()
+    }
+
+    /// When the cron job was deployed for the first time, or after its last deletion.
+    fn scoped_since(&self) -> Wall {
+        self.periods.iter().rev().take_while(|period| period.spec.is_some()).last().map_or(EPOCH, Period::wall)
     }
 
     /// The specification of a revision.
@@ -184,7 +194,7 @@ impl Catalog {
             3 if self.is_upgrading => Rules::V0_13,
             _ => Rules::LATEST,
         };
-        let mut wants = Wants { version: self.version, leases: BTreeMap::new(), rules, grace: None };
+        let mut wants = Wants { version: self.version, rules, ..Wants::default() };
         for (number, cron_job) in self.cron_jobs.iter_mut().enumerate() {
             let nodes: Vec<usize> = cron_job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
             let last = cron_job.periods.last_mut().expect("a job has a chapter");
@@ -202,8 +212,11 @@ impl Catalog {
                 let nodes = nodes.iter().map(|host| super::node(*host)).collect();
                 let mut earlier = cron_job.timetables();
                 let Deployed { at: since, timetable, .. } = earlier.pop().expect("it is deployed");
-                let wanted = Wanted { nodes, since, slots: WantedSlots::By(timetable), scoped_since: EPOCH, earlier };
+                let (slots, scoped_since) = (WantedSlots::By(timetable), cron_job.scoped_since());
+                let wanted = Wanted { nodes, since, slots, scoped_since, earlier };
                 wants.leases.insert(LeaseKey::Cron(cron_job.key.clone()), wanted);
+            } else {
+                wants.ended.insert(cron_job.key.clone(), cron_job.timetables().into());
             }
             view.behaviours.insert(cron_job.key.name.clone(), cron_job.behaviour.clone());
         }

@@ -13,9 +13,9 @@ use narun_core::time::{Mono, Wall};
 
 use super::assignment::{ABSENT_FOR, GRANTS_MAX};
 use super::clocks::Clocks;
-use super::{Deployed, EARLY_MAX, Wanted, WantedSlots, Wants, is_to_propose};
+use super::{Deployed, EARLY_MAX, WantedSlots, Wants, is_to_propose};
 use crate::command::{Command, CronKey, LeaseKey};
-use crate::machine::Machine;
+use crate::machine::{FORGET_AFTER, Machine};
 use crate::rules::Rules;
 use crate::time::Slot;
 use crate::timetable::{Edit, Timetable};
@@ -51,6 +51,8 @@ struct Change {
     deployed: Option<Wall>,
     /// The timetables that were deployed between the ledger's and this one.
     missed: Vec<(Wall, Arc<Timetable>)>,
+    /// The slots of timetables that were deployed before this time are only recorded.
+    runs_from: Wall,
 }
 
 impl Edits {
@@ -92,9 +94,10 @@ impl Edits {
                 WantedSlots::By(timetable) => Some(timetable.clone()),
             };
             // A cron job that had no slots begins with the current scope.
-            let first = if has_slots(key, machine) { Wall(0) } else { wanted.scoped_since };
-            let missed = missed(key, wanted, first..=wanted.since, machine);
-            Some((key, Change { timetable, deployed: Some(wanted.since), missed }))
+            let runs_from = if has_slots(key, machine) { Wall(0) } else { wanted.scoped_since };
+            let mut missed = missed(key, &wanted.earlier, runs_from..=wanted.since, machine);
+            missed.splice(..0, unowned(key, &wanted.earlier, runs_from, machine));
+            Some((key, Change { timetable, deployed: Some(wanted.since), missed, runs_from }))
         });
         let unwanted = machine.cron_jobs().filter(|key| !wants.leases.contains_key(&LeaseKey::Cron((*key).clone())));
         let unwanted = unwanted.filter(|key| has_slots(key, machine)).map(|key| (key, end_of(key, wants, machine)));
@@ -114,29 +117,40 @@ fn has_slots(key: &CronKey, machine: &Machine) -> bool {
 /// The earlier timetables that were deployed `within` a time, and that the ledger has not recorded for a cron job.
 fn missed(
     key: &CronKey,
-    wanted: &Wanted,
+    earlier: &[Deployed],
     within: impl RangeBounds<Wall>,
     machine: &Machine,
 ) -> Vec<(Wall, Arc<Timetable>)> {
     let is_known = |at: &Wall| machine.timeline(key).is_some_and(|timeline| *at <= timeline.deployed);
-    let first = wanted.earlier.iter().rposition(|earlier| is_known(&earlier.at)).map_or(0, |known| known + 1);
+    let first = earlier.iter().rposition(|earlier| is_known(&earlier.at)).map_or(0, |known| known + 1);
     // A scope that began and ended without the ledger has no cron jobs, and its slots must not run in another scope.
     let in_scope = |Deployed { at, timetable, is_per_node }: &Deployed| match *is_per_node == key.node.is_some() {
         true => (*at, timetable.clone()),
         false => (*at, Arc::new(timetable.missed())),
     };
-    wanted.earlier[first..].iter().filter(|earlier| within.contains(&earlier.at)).map(in_scope).collect()
+    earlier[first..].iter().filter(|earlier| within.contains(&earlier.at)).map(in_scope).collect()
+}
+
+/// The timetables from `before` a cron job begins that no other cron job has had or will get, such that their slots are
+/// only recorded. The ledger cannot tell whether it has had those that it may have forgotten.
+fn unowned(key: &CronKey, earlier: &[Deployed], before: Wall, machine: &Machine) -> Vec<(Wall, Arc<Timetable>)> {
+    let is_unowned = |at: Wall| {
+        machine.timelines_of_schedule(key).all(|timeline| timeline.current.is_none() && timeline.deployed < at)
+    };
+    let recent = earlier.iter().filter(|it| it.at < before && before.since(it.at) < FORGET_AFTER);
+    recent.filter(|it| is_unowned(it.at)).map(|it| (it.at, Arc::new(it.timetable.missed()))).collect()
 }
 
 /// The end of an unwanted cron job. If its schedule has other cron jobs, it ends where they begin.
 fn end_of(key: &CronKey, wants: &Wants, machine: &Machine) -> Change {
     let other = wants.of_schedule(key).next().map(|(_, other)| other).filter(|it| it.slots != WantedSlots::Unknown);
     let known = machine.timeline(key).map_or(Wall(0), |timeline| timeline.deployed);
-    Change {
-        timetable: None,
-        deployed: other.map(|other| other.scoped_since.max(known)),
-        missed: other.map(|other| missed(key, other, ..other.scoped_since, machine)).unwrap_or_default(),
-    }
+    let missed = match (other, wants.ended.get(&CronKey { node: None, ..key.clone() })) {
+        (Some(other), _) => missed(key, &other.earlier, ..other.scoped_since, machine),
+        (None, Some(ended)) => missed(key, ended, .., machine),
+        (None, None) => Vec::new(),
+    };
+    Change { timetable: None, deployed: other.map(|other| other.scoped_since.max(known)), missed, runs_from: Wall(0) }
 }
 
 impl Change {
@@ -153,10 +167,9 @@ impl Pending {
     fn edits(&self, now: Mono, term: Duration, known: Option<Wall>, clocks: &Clocks) -> Option<Vec<Edit>> {
         let seen = clocks.settled_calendar(self.seen)?;
         let timetable = self.change.timetable.as_deref().cloned();
-        let Some(deployed) = self.change.deployed else {
-            let edit = Edit { timetable, after: Slot::at(seen), deployed: known.unwrap_or_default() };
-            return (now.since(self.seen) >= ABSENT_FOR).then(|| vec![edit]);
-        };
+        let missed = self.change.missed.iter().filter(|(at, _)| known.is_none_or(|known| known < *at));
+        let last = missed.clone().next_back().map(|(at, _)| *at);
+        let deployed = self.change.deployed.or(last).or(known).unwrap_or_default();
         // Either this leader's catalog is stale, or a clock was wrong.
         let is_backdated = known.is_some_and(|known| deployed < known);
         if is_backdated && term < ABSENT_FOR {
@@ -167,11 +180,15 @@ impl Pending {
         let unseen = unseen.and_then(|at| clocks.calendar(at)).map_or(Slot(0), Slot::at);
         let earliest = Slot(unseen.0.saturating_sub(SEEN_WITHIN.as_secs()));
         let edit = |deployed, timetable| {
+            let earliest = if deployed < self.change.runs_from { Slot(0) } else { earliest };
             let after = clocks.begin(Slot::at(deployed), self.seen).max(earliest);
             Edit { timetable, after, deployed }
         };
-        let missed = self.change.missed.iter().filter(|(at, _)| known.is_none_or(|known| known < *at));
+        let current = match self.change.deployed {
+            Some(deployed) => Some(edit(deployed, timetable)),
+            None => (now.since(self.seen) >= ABSENT_FOR).then(|| Edit { timetable, after: Slot::at(seen), deployed }),
+        };
         let missed = missed.map(|(at, timetable)| edit(*at, Some(Timetable::clone(timetable))));
-        Some(missed.chain([edit(deployed, timetable)]).collect())
+        Some(missed.chain(current).collect::<Vec<_>>()).filter(|edits| !edits.is_empty())
     }
 }

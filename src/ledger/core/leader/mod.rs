@@ -57,6 +57,8 @@ pub struct Wants {
     pub version: u64,
     /// All leases that should exist. A cron job that is missing here was deleted.
     pub leases: BTreeMap<LeaseKey, Wanted>,
+    /// The timetables of specs and workflows that are deleted or no longer scheduled, oldest first. No key has a node.
+    pub ended: BTreeMap<CronKey, Arc<[Deployed]>>,
     /// The latest rules that every member has.
     pub rules: Rules,
     /// How long to wait for a node without a session before its attempts are lost. `None` changes nothing.
@@ -80,14 +82,14 @@ impl Wants {
 pub struct Wanted {
     /// The eligible nodes, in order of preference.
     pub nodes: Vec<NodeKey>,
-    /// When the spec got its timetable and its scope, by the deploying node's clock. A cron job that is new, or
-    /// deployed again after deletion, has no earlier slots.
+    /// When the spec got its timetable and its scope, by the deploying node's clock.
     pub since: Wall,
     pub slots: WantedSlots,
-    /// When the spec got its scope, and with `cronScope: node` its nodes.
+    /// When the spec got its scope, and with `cronScope: node` its nodes. A cron job that is new, or deployed again
+    /// after deletion, runs no earlier slot.
     pub scoped_since: Wall,
-    /// The timetables that the spec had before, oldest first. A leader misses some of them if the spec is edited
-    /// repeatedly while there is no majority.
+    /// The timetables that the spec had before, even before a deletion, oldest first. A leader misses some of them if
+    /// the spec is edited repeatedly while there is no majority.
     pub earlier: Vec<Deployed>,
 }
 

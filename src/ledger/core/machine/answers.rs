@@ -43,6 +43,12 @@ impl Machine {
         self.cron_job(key).ok()?.timeline.as_ref()
     }
 
+    /// The timelines of all cron jobs of the spec or workflow that `key` belongs to.
+    pub fn timelines_of_schedule<'a>(&'a self, key: &'a CronKey) -> impl Iterator<Item = &'a Timeline> {
+        let from = self.state.cron_jobs.range(CronKey { node: None, ..key.clone() }..);
+        from.take_while(|(other, _)| other.is_of_same_schedule(key)).filter_map(|(_, it)| it.timeline.as_ref())
+    }
+
     /// The node of a session. None if it is not open.
     pub fn session(&self, session: SessionId) -> Option<NodeKey> {
         self.state.sessions.get(&session).map(|session| session.node)

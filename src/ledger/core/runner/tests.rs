@@ -108,7 +108,7 @@ impl World {
         let slots = WantedSlots::By(spec.timetable.clone().unwrap());
         let wanted = Wanted { nodes: keys.clone(), since: Slot(BEGIN).wall(), slots, ..Wanted::default() };
         let leases = BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]);
-        let wants = Wants { version: 1, leases, rules: Rules::LATEST, grace: None };
+        let wants = Wants { version: 1, leases, rules: Rules::LATEST, ..Wants::default() };
         let node = |key: &NodeKey| Node {
             key: *key,
             runner: Runner::new(*key, rng.random()),

@@ -74,6 +74,7 @@ enum Change {
     Stop,
     Delete,
     Restore,
+    BecomeService,
     /// Makes the ledger unreachable or reachable, so that changes find undecided slots.
     Outage(bool),
 }
@@ -90,6 +91,7 @@ fn changes() -> impl Strategy<Value = Change> {
         3 => any::<bool>().prop_map(Change::Outage),
         2 => any::<bool>().prop_map(Change::Pause),
         4 => prop::sample::select(vec![Change::RollBack, Change::Stop, Change::Delete, Change::Restore]),
+        1 => Just(Change::BecomeService),
     ]
 }
 
@@ -101,18 +103,22 @@ struct Story {
     /// The slots that had a run, and those that the history has shown as a run or in a gap.
     started: Vec<Slot>,
     recorded: BTreeSet<Slot>,
-    /// The due slots of revisions that were deployed and deleted during one outage.
-    withdrawn: BTreeSet<Slot>,
 }
 
 impl Story {
     fn new() -> Self {
+        Self::begin(false)
+    }
+
+    /// With `is_dark`, the schedule is first deployed during an outage.
+    fn begin(is_dark: bool) -> Self {
         let mut solo = SoloCluster::new(crate::tests::Node::founder());
         // Changes happen between two seconds, so that no slot coincides with one.
         solo.wait(SECOND * 3 / 2);
+        solo.is_dark = is_dark;
         solo.node.deploy(&json!(base()).to_string()).unwrap();
-        let [due, recorded, withdrawn] = Default::default();
-        let mut story = Self { solo, fields: base(), due, started: Vec::new(), recorded, withdrawn };
+        let mut story =
+            Self { solo, fields: base(), due: BTreeSet::new(), started: Vec::new(), recorded: BTreeSet::new() };
         story.pass(2);
         story
     }
@@ -145,22 +151,13 @@ impl Story {
             }));
         }
         for plan in std::mem::take(&mut self.solo.launched) {
-            let (_, at) = plan.env.iter().find(|(name, _)| name == "NARUN_JOB_SCHEDULED_TIME").unwrap();
-            let mut seconds = (0..1_000).map(|before| Slot(Slot::at(self.solo.node.now.wall).0 - before));
-            self.started.push(seconds.find(|slot| slot.to_string()[..19] == at[..19]).unwrap());
+            // An instance of the service has no slot.
+            if let Some((_, at)) = plan.env.iter().find(|(name, _)| name == "NARUN_JOB_SCHEDULED_TIME") {
+                let mut seconds = (0..1_000).map(|before| Slot(Slot::at(self.solo.node.now.wall).0 - before));
+                self.started.push(seconds.find(|slot| slot.to_string()[..19] == at[..19]).unwrap());
+            }
             self.solo.end(plan.run, 0);
         }
-    }
-
-    /// When the oldest timetable that the ledger lacks was deployed.
-    fn uncommitted_since(&self) -> Option<Slot> {
-        let cluster = &self.solo.node.engine.cluster;
-        let first = cluster.services.get(&name("tick"))?.timetables().into_iter().find(|deployed| {
-            let key =
-                CronKey { is_workflow: false, name: name("tick"), node: deployed.is_per_node.then_some(cluster.me) };
-            self.solo.machine.timeline(&key).is_none_or(|timeline| timeline.deployed < deployed.at)
-        })?;
-        Some(Slot::at(first.at))
     }
 
     /// A change that the node refuses changes nothing.
@@ -176,26 +173,28 @@ impl Story {
                 }
                 return;
             }
+            Change::BecomeService => {
+                self.solo.node.deploy("{name: tick, tag: v1}").unwrap();
+                return;
+            }
             Change::Outage(is_dark) => return self.solo.is_dark = is_dark,
             Change::RollBack => Request::RollBack { service, revision: None },
             Change::Pause(suspended) => Request::Suspend { service, suspended },
             Change::Stop => Request::Stop { service },
-            Change::Delete => {
-                if let Some(since) = self.uncommitted_since().filter(|_| self.solo.is_dark) {
-                    self.withdrawn.extend(self.due.difference(&self.recorded).filter(|slot| **slot > since));
-                }
-                Request::Delete { service, keep_data: false }
-            }
+            Change::Delete => Request::Delete { service, keep_data: false },
             Change::Restore => Request::Restore { service, revision: None },
         };
         self.solo.node.input(crate::input::Input::Request { id: u64::MAX, request });
     }
 
     fn check(mut self) {
-        for change in [Change::Restore, Change::Pause(false), Change::Outage(false)] {
-            self.change(change);
+        self.change(Change::Restore);
+        if self.solo.node.engine.cluster.services.get(&name("tick")).unwrap().current.cron().is_none() {
+            self.solo.node.deploy(&json!(self.fields).to_string()).unwrap();
         }
-        let due = &self.due - &self.withdrawn;
+        self.change(Change::Pause(false));
+        self.change(Change::Outage(false));
+        let due = self.due.clone();
         self.pass(25);
         let started: BTreeSet<Slot> = self.started.iter().copied().collect();
         assert_eq!(started.len(), self.started.len(), "a slot has two runs: {:?}", self.started);
@@ -204,7 +203,6 @@ impl Story {
             [&Slot(0); 0],
             "slots that were not due have runs"
         );
-        assert!(started.is_disjoint(&self.withdrawn), "slots of a deleted schedule have runs: {started:?}");
         assert_eq!(due.difference(&self.recorded).collect::<Vec<_>>(), [&Slot(0); 0], "slots have no record");
     }
 }
@@ -250,20 +248,94 @@ fn slots_of_a_scope_that_began_and_ended_in_an_outage_run_in_no_other_scope() {
 }
 
 #[test]
-fn a_deletion_during_an_outage_withdraws_only_the_slots_that_the_ledger_does_not_know() {
+fn slots_of_a_schedule_that_ended_in_an_outage_are_recorded_and_not_run() {
+    let scope = |scope: &str| Change::Set("cronScope".into(), json!(scope));
+    for (is_new, end) in [false, true].into_iter().flat_map(|it| [(it, Change::Delete), (it, Change::BecomeService)]) {
+        for (next_scope, resumes_in_outage) in [("cluster", true), ("cluster", false), ("node", true), ("node", false)]
+        {
+            let mut story = Story::begin(is_new);
+            // The timetable that the ledger knows has no slots here, so its gaps cannot cover the others.
+            story.change(Change::Set("cronSchedule".into(), json!(EXPRESSIONS[3])));
+            story.pass(1);
+            story.change(Change::Outage(true));
+            story.change(Change::Set("startingDeadlineSeconds".into(), json!(90)));
+            story.pass(5);
+            story.change(Change::Set("cronSchedule".into(), json!(EXPRESSIONS[2])));
+            story.pass(10);
+            story.change(end.clone());
+            story.pass(1);
+            story.change(Change::Outage(resumes_in_outage));
+            let before = &story.due - &story.recorded;
+            story.pass(13);
+            story.change(scope(next_scope));
+            story.change(Change::Outage(false));
+            story.pass(15);
+            let case = format!("{is_new} {end:?} {next_scope} {resumes_in_outage}");
+            assert!(before.len() >= 3 && before.is_subset(&story.recorded), "{case}: {before:?} {:?}", story.recorded);
+            assert!(story.started.iter().all(|slot| !before.contains(slot)), "{case}: {:?}", story.started);
+            story.check();
+        }
+    }
+}
+
+#[test]
+fn a_schedule_has_no_slots_while_it_is_deleted() {
     let mut story = Story::new();
-    story.change(Change::Set("catchUpWindowSeconds".into(), json!(90)));
-    story.pass(2);
-    story.change(Change::Outage(true));
-    story.pass(11);
-    let known = story.due.clone();
-    story.change(Change::Set("cronSchedule".into(), json!(EXPRESSIONS[2])));
-    story.pass(7);
-    story.change(Change::Delete);
-    story.pass(1);
-    assert!(known.len() >= 2 && !story.withdrawn.is_empty());
-    assert_eq!(story.withdrawn, &story.due - &known);
+    // The ledger does not notice the first deletion, and keeps the time of the first deploy.
+    for (change, seconds) in [(Change::Delete, 2), (Change::Restore, 5), (Change::Delete, 1)] {
+        story.change(change);
+        story.pass(seconds);
+    }
+    let first = Slot::at(story.solo.node.now.wall);
+    story.pass(30);
+    let deleted = first..Slot::at(story.solo.node.now.wall);
+    story.change(Change::Restore);
+    story.pass(10);
+    assert_eq!(story.recorded.range(deleted).collect::<Vec<_>>(), [&Slot(0); 0]);
     story.check();
+}
+
+fn put_workflow(solo: &mut SoloCluster, every: Option<u64>) {
+    let on = every.map(|every| format!("on: {{cron: '*/{every} * * * * *'}}, ")).unwrap_or_default();
+    let (text, by, images) = (format!("{{name: w, {on}steps: [{{run: x}}]}}"), String::new(), Vec::new());
+    let put = Request::PutWorkflow { name: "w".parse().unwrap(), text, by, images, is_paused: None, imported: None };
+    solo.node.request(put).unwrap();
+}
+
+/// Gives the workflow a schedule for eight seconds, and returns the slots of that time.
+fn schedule_workflow(solo: &mut SoloCluster, every: u64) -> Vec<Slot> {
+    put_workflow(solo, Some(every));
+    let first = Slot::at(solo.node.now.wall).0 + 1;
+    solo.wait(SECOND * 8);
+    (first..first + 8).filter(|second| second % 60 % every == 0).map(Slot).collect()
+}
+
+#[test]
+fn slots_of_a_workflow_whose_schedule_ended_in_an_outage_are_recorded_and_not_run() {
+    for case in 0..8 {
+        let [is_new, is_deleted, resumes_in_outage] = [1, 2, 4].map(|bit| case & bit != 0);
+        let mut solo = SoloCluster::new(crate::tests::Node::founder());
+        solo.wait(SECOND * 3 / 2);
+        solo.is_dark = is_new;
+        schedule_workflow(&mut solo, 59);
+        solo.is_dark = true;
+        let due = schedule_workflow(&mut solo, 3);
+        if is_deleted {
+            solo.node.request(Request::DeleteWorkflow { name: "w".parse().unwrap() }).unwrap();
+        } else {
+            put_workflow(&mut solo, None);
+        }
+        solo.wait(SECOND);
+        solo.is_dark = resumes_in_outage;
+        solo.wait(SECOND * 13);
+        put_workflow(&mut solo, Some(59));
+        solo.is_dark = false;
+        solo.wait(SECOND * 8);
+        let account = solo.machine.account(&CronKey::of_workflow(&"w".parse().unwrap())).unwrap();
+        let is_recorded = |slot: &Slot| account.gaps.iter().any(|gap| (gap.first..=gap.last).contains(slot));
+        assert!(due.len() >= 2 && due.iter().all(is_recorded), "case {case}: {due:?} {:?}", account.gaps);
+        assert_eq!(account.runs, [], "case {case}");
+    }
 }
 
 #[test]
@@ -273,14 +345,7 @@ fn each_schedule_that_a_workflow_had_during_an_outage_keeps_its_slots() {
     solo.wait(SECOND * 3 / 2);
     for (every, is_dark) in [(5, false), (7, true), (3, true), (11, true), (11, false)] {
         solo.is_dark = is_dark;
-        let text = format!("{{name: w, on: {{cron: '*/{every} * * * * *'}}, steps: [{{run: x}}]}}");
-        let (by, images) = (String::new(), Vec::new());
-        let put =
-            Request::PutWorkflow { name: "w".parse().unwrap(), text, by, images, is_paused: None, imported: None };
-        solo.node.request(put).unwrap();
-        let first = Slot::at(solo.node.now.wall).0 + 1;
-        due.extend((first..first + 8).filter(|second| second % 60 % every == 0).map(Slot));
-        solo.wait(SECOND * 8);
+        due.extend(schedule_workflow(&mut solo, every));
     }
     solo.wait(SECOND / 4);
     let account = solo.machine.account(&CronKey::of_workflow(&"w".parse().unwrap())).unwrap();
@@ -304,8 +369,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), ..ProptestConfig::default() })]
 
     #[test]
-    fn no_sequence_of_changes_adds_or_drops_a_slot(changes in prop::collection::vec((changes(), 1..12_u64), 1..10)) {
-        let mut story = Story::new();
+    fn no_sequence_of_changes_adds_or_drops_a_slot(
+        changes in prop::collection::vec((changes(), 1..12_u64), 1..10),
+        begins_in_outage in prop::bool::weighted(0.25),
+    ) {
+        let mut story = Story::begin(begins_in_outage);
         for (change, seconds) in changes {
             story.change(change);
             story.pass(seconds);

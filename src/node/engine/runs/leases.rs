@@ -48,6 +48,8 @@ const RULES: [(Rules, Feature); 2] = [(Rules::V0_14, Feature::Adoption), (Rules:
 #[derive(Debug)]
 pub(crate) struct Leases {
     wanted: BTreeMap<LeaseKey, Wanted>,
+    /// See [`Wants::ended`].
+    ended: BTreeMap<CronKey, Arc<[Deployed]>>,
     /// The version of the last update sent, or 0 if none was.
     version: u64,
     is_changed: bool,
@@ -81,6 +83,7 @@ impl Default for Leases {
     fn default() -> Self {
         Self {
             wanted: BTreeMap::new(),
+            ended: BTreeMap::new(),
             version: 0,
             is_changed: false,
             rules: Rules::default(),
@@ -122,6 +125,12 @@ impl Leases {
         self.is_changed = true;
     }
 
+    fn replace_ended(&mut self, key: CronKey, timetables: Vec<Deployed>) {
+        let before = self.ended.remove(&key);
+        self.is_changed |= before.as_deref().unwrap_or_default() != timetables;
+        self.ended.extend((!timetables.is_empty()).then(|| (key, timetables.into())));
+    }
+
     /// The candidates for all leases of a service.
     pub(crate) fn candidates<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a NodeKey> {
         self.of(name).flat_map(|(_, wanted)| &wanted.nodes)
@@ -155,6 +164,8 @@ impl Engine {
             None => BTreeMap::new(),
         };
         self.cluster.leases.replace(name, wanted);
+        let ended = self.cluster.ended_timetables(name);
+        self.cluster.leases.replace_ended(CronKey { is_workflow: false, name: name.clone(), node: None }, ended);
         // A lease stays with its holder while no other node is eligible, but that holder may be kept from firing.
         let service = self.cluster.services.get(name);
         let is_suspended = service.is_some_and(|service| service.current.is_suspended());
@@ -171,6 +182,7 @@ impl Engine {
     /// Recomputes the lease of a workflow's schedule. Its holder only starts the runs, so any member will do.
     pub(crate) fn settle_workflow_lease(&mut self, name: &WorkflowName) {
         let lease = LeaseKey::Cron(CronKey::of_workflow(name));
+        let deployed = |(at, timetable)| Deployed { at, timetable: Arc::new(timetable), is_per_node: false };
         let wanted = self.cluster.workflows.get(name).and_then(|workflow| {
             let since = workflow.scheduled_since();
             // This version cannot read the workflow, but it exists, so the ledger must keep its state.
@@ -178,16 +190,16 @@ impl Engine {
                 return Some(Wanted { since, ..Wanted::default() });
             }
             let slots = WantedSlots::By(Arc::new(workflow.timetable()?));
-            let earlier = workflow.file.earlier.iter().cloned();
-            let earlier =
-                earlier.map(|(at, it)| Deployed { at, timetable: Arc::new(it), is_per_node: false }).collect();
+            let earlier = workflow.file.earlier.iter().cloned().map(deployed).collect();
             let examine = |node: &NodeKey| {
                 let carries_work = self.cluster.nodes.members()[node].role.carries_work();
                 (carries_work && self.cluster.supports(node, Feature::UpgradedLedger)).then_some(false)
             };
             let nodes = self.cluster.ranked(&name.to_service_name(), examine).take(NODES_MAX).collect();
-            Some(Wanted { nodes, since, slots, earlier, ..Wanted::default() })
+            Some(Wanted { nodes, since, slots, scoped_since: workflow.resumed_at(), earlier })
         });
+        let ended = if wanted.is_none() { self.cluster.workflow_timetables(name) } else { Vec::new() };
+        self.cluster.leases.replace_ended(CronKey::of_workflow(name), ended.into_iter().map(deployed).collect());
         let before = match &wanted {
             Some(wanted) => self.cluster.leases.wanted.insert(lease, wanted.clone()),
             None => self.cluster.leases.wanted.remove(&lease),
@@ -231,8 +243,8 @@ impl Engine {
         let mut first_candidates =
             self.cluster.leases.wanted.values().flat_map(|wanted| wanted.nodes.iter().take(READY_MAX));
         self.cluster.leases.is_next_in_line = first_candidates.any(|node| *node == self.cluster.me);
-        let Leases { version, rules, grace, .. } = self.cluster.leases;
-        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.cluster.leases.wanted.clone(), rules, grace })));
+        let Leases { version, ref wanted, ref ended, rules, grace, .. } = self.cluster.leases;
+        out.act(Effect::Wants(Arc::new(Wants { version, leases: wanted.clone(), ended: ended.clone(), rules, grace })));
     }
 
     fn tell_candidates(&mut self, out: &mut Out) {
@@ -270,7 +282,8 @@ impl Engine {
 impl ClusterState {
     fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
         let (mut earlier, scoped_since) = (service.timetables(), service.scoped_since());
-        let current = earlier.pop().map(|current| (current.at, WantedSlots::By(current.timetable)));
+        let current = earlier.pop_if(|_| service.current.cron().is_some());
+        let current = current.map(|current| (current.at, WantedSlots::By(current.timetable)));
         let (since, slots) = current.unwrap_or((scoped_since, WantedSlots::None));
         let wanted = |nodes| Wanted { nodes, since, slots: slots.clone(), scoped_since, earlier: earlier.clone() };
         let RunMode::Cron(cron) = &service.current.spec.mode else {

@@ -152,11 +152,12 @@ impl Service {
 
     /// The current revision and its retained ancestors, newest first.
     pub(crate) fn line(&self) -> impl Iterator<Item = &Rev> {
-        let parent = |rev: &&Rev| {
-            let parent = rev.revision.parent.filter(|parent| parent.number < rev.id.number)?;
-            self.history.iter().find(|older| older.id == parent)
-        };
-        std::iter::successors(Some(&self.current), parent)
+        std::iter::successors(Some(&self.current), |rev| self.parent_of(rev))
+    }
+
+    fn parent_of(&self, rev: &Rev) -> Option<&Rev> {
+        let parent = rev.revision.parent.filter(|parent| parent.number < rev.id.number)?;
+        self.history.iter().find(|older| older.id == parent)
     }
 }
 

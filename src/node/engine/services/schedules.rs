@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use narun_core::ids::ServiceName;
 use narun_core::time::Wall;
 use narun_ledger_core::leader::Deployed;
 use narun_ledger_core::timetable::Timetable;
 use narun_spec::{CronScope, CronSpec, RunMode};
 
 use super::{Rev, Service};
+use crate::ClusterState;
 
 /// The cause of a revision that stops a schedule and its runs in progress.
 pub(crate) const CANCEL: &str = "cancel";
@@ -45,20 +47,33 @@ impl Rev {
     }
 }
 
+impl ClusterState {
+    /// The timetables of a service that is deleted or no longer a schedule.
+    pub(crate) fn ended_timetables(&self, name: &ServiceName) -> Vec<Deployed> {
+        let deleted = self.deleted(name).and_then(|content| super::read(name, content, &self.files, &self.secrets));
+        let plain = self.services.get(name).filter(|service| service.current.cron().is_none());
+        plain.or(deleted.as_ref()).map(Service::timetables).unwrap_or_default()
+    }
+}
+
 impl Service {
-    /// The timetables that the schedule has had, oldest first. A change of the cron jobs repeats the
-    /// timetable. Only retained revisions count.
+    /// The timetables that the service has had, even before a deletion, oldest first. A change of the cron jobs and a
+    /// restore repeat the timetable. Only retained revisions count.
     pub(crate) fn timetables(&self) -> Vec<Deployed> {
-        let mut revisions: Vec<(&Rev, Timetable)> =
-            self.line().map_while(|rev| Some((rev, rev.timetable()?))).collect();
-        revisions.reverse();
-        revisions.dedup_by(|later, earlier| later.1 == earlier.1 && later.0.has_cron_jobs_of(earlier.0));
-        let deployed = |(rev, timetable): (&Rev, _)| Deployed {
-            at: rev.revision.at,
-            timetable: Arc::new(timetable),
-            is_per_node: rev.cron().is_some_and(|cron| cron.scope == CronScope::Node),
+        let deployed = |rev: &Rev| {
+            let (timetable, is_per_node) = (rev.timetable()?, rev.cron()?.scope == CronScope::Node);
+            let is_same =
+                |parent: &Rev| parent.timetable().as_ref() == Some(&timetable) && rev.has_cron_jobs_of(parent);
+            let is_new = !self.parent_of(rev).is_some_and(is_same);
+            is_new.then(|| Deployed { at: rev.revision.at, timetable: Arc::new(timetable), is_per_node })
         };
-        revisions.into_iter().map(deployed).collect()
+        let before = |rev: &&Rev| match rev.revision.parent {
+            Some(_) => self.parent_of(rev),
+            None => self.history.iter().find(|deleted| deleted.id.number < rev.id.number),
+        };
+        let mut timetables: Vec<_> = std::iter::successors(Some(&self.current), before).filter_map(deployed).collect();
+        timetables.reverse();
+        timetables
     }
 
     /// Since when the service has had its cron jobs, or none, as far as the retained revisions show.

@@ -34,12 +34,15 @@ pub(crate) type Workflows = BTreeMap<WorkflowName, WorkflowView>;
 
 /// Reads a workflow's document. An unchanged text is not parsed again.
 pub(crate) fn read(name: &WorkflowName, document: &Content, before: Option<WorkflowView>) -> Option<WorkflowView> {
-    let file = WorkflowFile::of(document)?;
+    Some(view_of(name, WorkflowFile::of(document)?, before))
+}
+
+fn view_of(name: &WorkflowName, file: WorkflowFile, before: Option<WorkflowView>) -> WorkflowView {
     let outline = match before.filter(|before| before.file.text == file.text) {
         Some(before) => before.outline,
         None => Workflow::parse(&file.text).ok().map(|parsed| Arc::new(Outline::of(&parsed))),
     };
-    Some(WorkflowView { name: name.clone(), file: Arc::new(file), outline })
+    WorkflowView { name: name.clone(), file: Arc::new(file), outline }
 }
 
 impl Editor<'_> {
@@ -126,8 +129,11 @@ impl Editor<'_> {
         });
         let scheduled_since = firing.filter(|(_, was)| cron.as_ref() == Some(was)).map(|(it, _)| it.scheduled_since());
         let resumed_at = firing.map(|(before, _)| before.resumed_at()).filter(|at| Some(*at) != scheduled_since);
-        let earlier = before.filter(|_| cron.is_some()).map(|before| timetables(before, scheduled_since.is_none()));
-        let (key, at, earlier) = (DocKey::workflow(name), self.cluster().now.wall, earlier.unwrap_or_default());
+        let mut earlier = self.cluster().workflow_timetables(name);
+        earlier.pop_if(|_| scheduled_since.is_some());
+        // As many are kept as a schedule has revisions.
+        let earlier = earlier.split_off(earlier.len().saturating_sub(REVISIONS_MAX));
+        let (key, at) = (DocKey::workflow(name), self.cluster().now.wall);
         let file = |number| {
             WorkflowFile { number, text, at, by, is_paused, scheduled_since, deployer, images, resumed_at, earlier }
                 .encode()
@@ -158,16 +164,17 @@ impl ClusterState {
     pub(crate) fn outlines(&self) -> impl Iterator<Item = (&WorkflowName, &Outline)> {
         self.workflows.iter().filter_map(|(name, workflow)| Some((name, workflow.outline.as_deref()?)))
     }
-}
 
-/// The earlier timetables of the revision that follows `before`. As many are kept as a schedule has revisions.
-fn timetables(before: &WorkflowView, is_edited: bool) -> Vec<(Wall, Timetable)> {
-    let Some(last) = before.timetable() else { return Vec::new() };
-    let mut earlier = before.file.earlier.clone();
-    if is_edited {
-        earlier.push((before.scheduled_since(), last));
+    /// The timetables that a workflow has had, even if it is deleted, oldest first, each with the time of its deploy.
+    pub(crate) fn workflow_timetables(&self, name: &WorkflowName) -> Vec<(Wall, Timetable)> {
+        let deleted = || {
+            let file = WorkflowFile::last_of(self.catalog.get(&DocKey::workflow(name))?.content())?;
+            Some(view_of(name, file, None))
+        };
+        let Some(last) = self.workflows.get(name).cloned().or_else(deleted) else { return Vec::new() };
+        let current = last.timetable().map(|timetable| (last.scheduled_since(), timetable));
+        last.file.earlier.iter().cloned().chain(current).collect()
     }
-    earlier.split_off(earlier.len().saturating_sub(REVISIONS_MAX))
 }
 
 /// The plan of a workflow's schedule, if it has one.
