@@ -102,7 +102,7 @@ fn row_of_gap(gap: &Gap) -> CronRow {
         GapReason::Missed => {
             ("missed", "no node could claim it in time: no majority of the voters, or no eligible node".to_owned())
         }
-        GapReason::Suspended => ("suspended", "the spec was suspended, or its only nodes were drained".to_owned()),
+        GapReason::Suspended => ("suspended", "it was paused or deleted, or its only nodes were drained".to_owned()),
         GapReason::CaughtUp(slot) => ("caught-up", format!("the slot at {} was run in its place", seconds(slot))),
     };
     let error = match gap.count {
@@ -256,8 +256,8 @@ mod tests {
             (
                 gap(3, GapReason::Suspended),
                 "suspended",
-                "3 slots from 1970-01-01T00:01:00Z to 1970-01-01T00:03:00Z: the spec was suspended, or its only nodes were \
-                 drained",
+                "3 slots from 1970-01-01T00:01:00Z to 1970-01-01T00:03:00Z: it was paused or deleted, or its only \
+                 nodes were drained",
             ),
             (
                 gap(2, GapReason::CaughtUp(Slot(180))),

@@ -15,6 +15,7 @@ use narun_spec::Concurrency;
 use narun_spec::workflow::recipe::{Archive, Report};
 
 use super::session::ASK_AGAIN;
+use super::slots::unstarted_end;
 use super::{Act, CronPlan, Runner, Topic, earlier};
 use crate::command::{Command, CommandError, CronKey, Reply};
 use crate::question::Answer;
@@ -496,18 +497,14 @@ impl Runner {
         let cron_job = self.cron_jobs.get(key)?;
         let may_ask = cron_job.questions.may_ask_about_run(&run.id, now.mono);
         let may_be_permitted = cron_job.questions.may_be_permitted(&run.id);
-        let is_too_late = spec.is_some_and(|spec| spec.is_too_late(run, cron_job.timeline.as_ref(), now.wall));
         let grant = cron_job.grants.get(&run.id).filter(|grant| grant.fence == run.fence).copied();
         let Some(attempt) = self.attempts.get_mut(&id) else {
             let grant = grant.or(bug!(GrantLaunchedAgain).then_some(Grant { fence: run.fence, at: now.mono }));
+            if let Some(end) = grant.and_then(|_| unstarted_end(run, spec, cron_job.timeline.as_ref(), now.wall)) {
+                self.attempts.insert(id, Attempt::new(key.clone(), run.id, None, Phase::Ended(end)));
+                return Some(now.mono);
+            }
             match grant {
-                Some(_) if is_too_late => {
-                    let error = Some("its claim was not confirmed within `startingDeadlineSeconds`".to_owned());
-                    let status = RunStatus::FailureToStart;
-                    let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
-                    self.attempts.insert(id, Attempt::new(key.clone(), run.id, None, Phase::Ended(end)));
-                    return Some(now.mono);
-                }
                 Some(grant) if !grant.is_fresh(now.mono) => {
                     self.session.hurry();
                 }

@@ -13,7 +13,7 @@ use super::periods::Stretch;
 use super::under_way::UnderWay;
 use crate::leader::SINGLETON_TTL;
 use crate::question::RunRequest;
-use crate::run::{Gap, GapReason, Run, Trigger};
+use crate::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
 use crate::time::Slot;
 use crate::timetable::{Timeline, Timetable};
 
@@ -69,17 +69,20 @@ impl CronPlan {
         })
     }
 
-    /// Whether the first attempt of a slot has missed its deadline, and `catchUp` forbids a late run. That happens if
-    /// the ledger loses its majority during the claim. Under `replace`, a run may wait for its predecessor to stop.
-    pub(super) fn is_too_late(&self, run: &Run, timeline: Option<&Timeline>, now: Wall) -> bool {
-        let Trigger::Slot(slot) = run.trigger else { return false };
+    /// Whether the spec has been paused, deleted or no schedule at some time since `slot`.
+    fn has_withdrawn(&self, slot: Slot) -> bool {
+        self.policy.suspend || self.timetable.is_none() || slot <= self.suspended_until
+    }
+
+    /// Whether a slot has missed its deadline, and `catchUp` forbids a late run. Under `replace`, a run may wait for
+    /// its predecessor to stop.
+    fn is_too_late(&self, slot: Slot, timeline: Option<&Timeline>, now: Wall) -> bool {
         let CronPolicy { catch_up, concurrency, starting_deadline_seconds, .. } = self.policy;
         let is_current =
             timeline.is_none_or(|it| it.deployed < slot.wall() && it.current.as_ref() == self.timetable.as_deref());
         let is_late = now.since(slot.wall()) > Duration::from_secs(starting_deadline_seconds) + LATE_MIN;
         is_late
             && is_current
-            && run.attempt == 1
             && catch_up == CatchUp::None
             && concurrency != Concurrency::Replace
             && !bug!(DeadlineIgnored)
@@ -88,6 +91,25 @@ impl CronPlan {
     pub(super) fn cancels(&self, run: &Run) -> bool {
         run.revision.number < self.cancelled_before
     }
+}
+
+/// The end of a claimed slot whose first attempt must no longer start. A claim is confirmed long after it was made if the
+/// ledger loses its majority meanwhile.
+pub(super) fn unstarted_end(
+    run: &Run,
+    spec: Option<&CronPlan>,
+    timeline: Option<&Timeline>,
+    now: Wall,
+) -> Option<RunEnd> {
+    let (Trigger::Slot(slot), 1) = (run.trigger, run.attempt) else { return None };
+    let (status, error) = match spec.filter(|spec| !spec.has_withdrawn(slot)) {
+        None => (RunStatus::Aborted, "its schedule was paused or deleted before it started"),
+        Some(spec) if spec.is_too_late(slot, timeline, now) => {
+            (RunStatus::FailureToStart, "its claim was not confirmed within `startingDeadlineSeconds`")
+        }
+        Some(_) => return None,
+    };
+    Some(RunEnd { status, at: now, code: None, signal: None, error: Some(error.to_owned()), started: None })
 }
 
 #[derive(Clone, PartialEq, Debug)]

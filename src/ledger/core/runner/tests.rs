@@ -547,6 +547,28 @@ fn a_suspended_spec_is_not_run_and_its_slots_are_reported() {
 }
 
 #[test]
+fn a_slot_does_not_start_if_its_spec_is_paused_or_deleted_during_the_claim() {
+    let plan = spec("*/10 * * * * *", CronPolicy::default());
+    let paused = CronPlan { policy: CronPolicy { suspend: true, ..plan.policy }, ..plan.clone() };
+    let restored = CronPlan { suspended_until: Slot(BEGIN + 10), ..plan.clone() };
+    let service = CronPlan { timetable: None, ..plan.clone() };
+    let changed = [None, Some(paused), Some(restored), Some(service)].map(|after| (after, RunStatus::Aborted));
+    for (after, status) in changed.into_iter().chain([(Some(plan.clone()), RunStatus::Success)]) {
+        let mut world = World::new(1, 1, plan.clone());
+        while world.granted.is_empty() {
+            world.step();
+        }
+        assert!(world.launches.is_empty() && world.granted.contains_key(&Slot(BEGIN + 10)));
+        world.specs = One(after);
+        world.nodes[0].runner.spec_changed(&name());
+        world.run_for(Duration::from_secs(3));
+        let runs = world.machine.account(&cron_job()).unwrap().runs;
+        let ends: Vec<_> = runs.iter().map(|run| run.end.as_ref().map(|end| end.status)).collect();
+        assert_eq!((ends, world.launches.len()), (vec![Some(status)], usize::from(status == RunStatus::Success)));
+    }
+}
+
+#[test]
 fn a_claim_of_which_nothing_is_known_is_made_again_for_the_same_run() {
     let spec = spec("0 * * * * *", CronPolicy::default());
     let mut runner = Runner::new(NodeKey([1; 32]), 1);

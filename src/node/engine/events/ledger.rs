@@ -25,7 +25,7 @@ pub fn event_of(view: &View, happening: &Happening) -> Event {
             let (kind, why) = match reason {
                 GapReason::Skipped(_) => ("slot-skipped", "an earlier run was still active"),
                 GapReason::Missed => ("slot-missed", "no node could claim it in time"),
-                GapReason::Suspended => ("slot-skipped", "it is paused"),
+                GapReason::Suspended => ("slot-skipped", "it was paused or deleted, or its only nodes were drained"),
                 GapReason::CaughtUp(_) => ("slot-skipped", "a later slot was run in its place"),
             };
             let of = if cron_job.is_workflow { "workflow " } else { "" };
