@@ -93,8 +93,8 @@ impl CronPlan {
     }
 }
 
-/// The end of a claimed slot whose first attempt must no longer start. A claim is confirmed long after it was made if the
-/// ledger loses its majority meanwhile.
+/// The end of a claimed slot whose first attempt must no longer start. A claim is confirmed long after it was made if
+/// the ledger loses its majority meanwhile.
 pub(super) fn unstarted_end(
     run: &Run,
     spec: Option<&CronPlan>,
