@@ -15,6 +15,7 @@ pub mod layout;
 pub mod logs;
 pub mod network;
 pub mod oci;
+pub mod panics;
 pub mod paths;
 pub mod plan;
 pub mod platform;

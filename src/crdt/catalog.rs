@@ -3,21 +3,26 @@
 //! The catalog stores each document as bytes next to its decoded content. An Automerge document is loaded only to be
 //! read or changed. A [`HashTree`] over (key, epoch, heads) supports anti-entropy.
 
-use std::cmp::Ordering;
+mod merge;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::panic::UnwindSafe;
 
 use automerge::ChangeHash;
 
 use narun_core::ids::{
     AppName, BlobHash, FileName, NodeKey, SecretName, ServiceName, StateName, TargetName, WorkflowName,
 };
+use narun_core::panics;
 use narun_core::time::Wall;
 
 use crate::doc_kind::DocKind;
 use crate::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
 use crate::tree::{HashTree, Version};
 use crate::trust::Statement;
+
+pub use merge::Merged;
 
 /// The maximum length of a document key, in bytes: twice the longest kind, a `/` and the longest name.
 const KEY_LEN_MAX: usize = 160;
@@ -262,13 +267,18 @@ impl Entry {
         Self { epoch: document.epoch(), heads: document.heads(), bytes: document.save(), content: document.content() }
     }
 
-    fn document(&self) -> Document {
-        Document::load(self.epoch, &self.bytes).expect("the catalog holds only documents that were loaded before")
+    /// The entry of a merged or loaded document, and whether it was compacted because it was too long. The result is
+    /// the same on every node that has the same document.
+    fn shortened(document: &Document) -> (Self, bool) {
+        let entry = Self::of(document);
+        match (entry.bytes.len() > DOCUMENT_LEN_MAX).then(|| document.compacted()).flatten() {
+            Some(compacted) => (Self::of(&compacted), true),
+            None => (entry, false),
+        }
     }
 
-    /// Whether the update is this whole document. A node that catches up gets that from each of its peers.
-    fn is_same_as(&self, delta: &DocDelta) -> bool {
-        self.epoch == delta.epoch && self.bytes == delta.changes
+    fn document(&self) -> Document {
+        Document::load(self.epoch, &self.bytes).expect("the catalog holds only documents that were loaded before")
     }
 
     pub fn content(&self) -> &Content {
@@ -282,34 +292,6 @@ impl Entry {
     /// The document's version in the hash tree.
     pub fn version(&self) -> Version {
         version(&self.epoch, &self.heads)
-    }
-}
-
-/// The result of merging an update into the catalog.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Merged {
-    /// The update was already known.
-    Nothing,
-    /// The update depends on changes that have not arrived, and is dropped.
-    Early,
-    /// The document changed and must be stored.
-    Changed,
-    /// The document changed, and the merge produced a further change: it re-added revisions of a losing epoch, or undid
-    /// a deletion. That change must be gossiped. Every node that merges the same update produces the same change.
-    Resubmitted(DocDelta),
-    /// The document changed and was compacted because it was too long. Every node that merges the same update compacts
-    /// it identically, except 0.4.0 nodes, which must be sent the result.
-    Shortened,
-    /// The update belongs to an older epoch, so its sender is behind.
-    Outdated,
-    /// The update is for a document that was deleted and forgotten here, and contains nothing new. Its sender has not
-    /// seen the deletion.
-    Forgotten,
-}
-
-impl Merged {
-    fn without_change(document: &Document) -> Self {
-        if document.has_queued() { Self::Early } else { Self::Nothing }
     }
 }
 
@@ -387,10 +369,11 @@ impl Catalog {
             return Err(damaged());
         }
         let row: Row = minicbor::decode(body).map_err(|_| damaged())?;
-        let document = Document::load(row.epoch, &row.bytes).map_err(|_| damaged())?;
         // 0.4.0 wrote documents that are too long for a message between members. The row is not rewritten until the
         // next change, because a restart compacts it identically.
-        self.store_shortened(key, document);
+        let (entry, _) =
+            contained(|| Ok(Entry::shortened(&Document::load(row.epoch, &row.bytes)?))).map_err(|_| damaged())?;
+        self.store(key, entry);
         Ok(())
     }
 
@@ -469,77 +452,6 @@ impl Catalog {
         self.edit(key, |document| document.complete(actor, revision))
     }
 
-    /// Merges an update from another node.
-    pub fn merge(&mut self, delta: &DocDelta) -> Result<Merged, DocumentError> {
-        let Some(entry) = self.entries.get(&delta.key) else { return self.merge_new(delta) };
-        if delta.epoch < entry.epoch {
-            return Ok(Merged::Outdated);
-        }
-        if entry.is_same_as(delta) {
-            return Ok(Merged::Nothing);
-        }
-        let mut document = entry.document();
-        let known = if delta.epoch > document.epoch() {
-            let winner = Document::load(delta.epoch, &delta.changes)?;
-            let won = winner.heads();
-            if won.is_empty() {
-                return Ok(Merged::Nothing);
-            }
-            document.adopt(winner);
-            won
-        } else if document.apply(&delta.changes)? {
-            document.heads()
-        } else {
-            return Ok(Merged::without_change(&document));
-        };
-        document.settle();
-        let added = (document.heads() != known).then(|| delta_of(&delta.key, &document, &known));
-        if self.store_shortened(delta.key.clone(), document) {
-            return Ok(Merged::Shortened);
-        }
-        Ok(added.map_or(Merged::Changed, Merged::Resubmitted))
-    }
-
-    fn merge_new(&mut self, delta: &DocDelta) -> Result<Merged, DocumentError> {
-        let mut document = Document::load(delta.epoch, &[])?;
-        document.apply(&delta.changes)?;
-        let heads = document.heads();
-        if heads.is_empty() {
-            return Ok(Merged::without_change(&document));
-        }
-        let is_known =
-            |known: &Forgotten| known.version == version(&delta.epoch, &heads) || known.has_seen(&document.content());
-        if self.forgotten.get(&delta.key).is_some_and(is_known) {
-            return Ok(Merged::Forgotten);
-        }
-        self.store(delta.key.clone(), &document);
-        Ok(Merged::Changed)
-    }
-
-    /// The content that a document would have after this update. `None` if the update changes nothing or is unreadable.
-    pub fn merged_content(&self, delta: &DocDelta) -> Option<Content> {
-        let entry = self.entries.get(&delta.key);
-        let epoch = entry.map_or(delta.epoch, |entry| entry.epoch);
-        match delta.epoch.cmp(&epoch) {
-            Ordering::Less => None,
-            Ordering::Greater => Some(Document::load(delta.epoch, &delta.changes).ok()?.content()),
-            Ordering::Equal if entry.is_some_and(|entry| entry.is_same_as(delta)) => None,
-            Ordering::Equal => {
-                let mut document = match entry {
-                    Some(entry) => entry.document(),
-                    None => Document::load(epoch, &[]).ok()?,
-                };
-                document.apply(&delta.changes).ok()?.then(|| document.content())
-            }
-        }
-    }
-
-    /// Whether the catalog already contains the whole update.
-    pub fn contains(&self, delta: &DocDelta) -> bool {
-        let entry = self.entries.get(&delta.key).filter(|entry| entry.epoch == delta.epoch);
-        entry.is_some_and(|entry| entry.document().contains(&delta.changes))
-    }
-
     /// The state of this node's copy of a document.
     pub fn state(&self, key: &DocKey) -> DocState {
         match self.entries.get(key) {
@@ -571,7 +483,7 @@ impl Catalog {
     /// Compacts a document and returns the delta to gossip. `None` if compaction would lose data.
     pub fn compact(&mut self, key: &DocKey) -> Option<DocDelta> {
         let document = self.entries.get(key)?.document().compacted()?;
-        self.store(key.clone(), &document);
+        self.store(key.clone(), Entry::of(&document));
         self.since(&DocState::nothing(key.clone()))
     }
 
@@ -636,7 +548,7 @@ impl Catalog {
         };
         let before = if self.entries.contains_key(key) { document.heads() } else { Vec::new() };
         change(&mut document);
-        let entry = self.store(key.clone(), &document);
+        let entry = self.store(key.clone(), Entry::of(&document));
         if is_long(entry.bytes.len(), document.unpacked_len(), &entry.content)
             && let Some(whole) = self.compact(key)
         {
@@ -651,24 +563,17 @@ impl Catalog {
         self.forgotten.get(key).map_or_else(Document::default, |known| Document::successor(known.epoch, highest(known)))
     }
 
-    /// Stores a merged or loaded document, compacting it if it is too long. Returns true if it was compacted. The
-    /// result is the same on every node that has the same document.
-    fn store_shortened(&mut self, key: DocKey, document: Document) -> bool {
-        let is_too_long = self.store(key.clone(), &document).bytes.len() > DOCUMENT_LEN_MAX;
-        let shortened = is_too_long.then(|| document.compacted()).flatten();
-        if let Some(shortened) = &shortened {
-            self.store(key, shortened);
-        }
-        shortened.is_some()
-    }
-
-    fn store(&mut self, key: DocKey, document: &Document) -> &Entry {
-        let entry = Entry::of(document);
+    fn store(&mut self, key: DocKey, entry: Entry) -> &Entry {
         self.tree.set(key.as_bytes(), entry.version());
         self.forgotten.remove(&key);
         self.entries.insert(key.clone(), entry);
         &self.entries[&key]
     }
+}
+
+/// Runs `work` on bytes from a peer or a disk. Automerge panics on some malformed changes whose checksums are valid.
+fn contained<T>(work: impl FnOnce() -> Result<T, DocumentError> + UnwindSafe) -> Result<T, DocumentError> {
+    panics::contain(work).unwrap_or(Err(DocumentError::Inconsistent))
 }
 
 fn delta_of(key: &DocKey, document: &Document, before: &[ChangeHash]) -> DocDelta {

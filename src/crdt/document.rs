@@ -207,6 +207,9 @@ pub enum DocumentError {
     /// The bytes have a kind of chunk that Automerge cannot decode safely.
     #[error("corrupt document: unexpected bundle chunk")]
     Bundle,
+    /// The bytes have valid checksums, but Automerge cannot work with their content.
+    #[error("corrupt document: its changes are inconsistent")]
+    Inconsistent,
 }
 
 impl Default for Document {

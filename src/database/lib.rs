@@ -4,12 +4,11 @@
 
 mod room;
 
-use std::cell::Cell;
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 
+use narun_core::panics;
 use redb::{Database, StorageBackend};
 
 pub use room::FreeSpace;
@@ -95,39 +94,18 @@ fn checked(
     create: impl FnOnce() -> Result<Database, redb::DatabaseError> + UnwindSafe,
 ) -> Result<Database, StoreError> {
     // A damaged file can make redb panic. That must be reported as damage, not as a bug in narun.
-    let opened = quietly(|| -> Result<Database, redb::Error> {
+    let opened = panics::contain(|| -> Result<Database, redb::Error> {
         let mut database = create()?;
         database.check_integrity()?;
         Ok(database)
     });
     match opened {
-        Ok(database) => database.map_err(|error| failure(path, error)),
-        Err(_) => {
+        Some(database) => database.map_err(|error| failure(path, error)),
+        None => {
             let cause = "its pages are inconsistent".to_owned();
             Err(StoreError::Damaged { path: path.to_owned(), cause })
         }
     }
-}
-
-/// Runs `work` and catches any panic without printing the panic report.
-fn quietly<T>(work: impl FnOnce() -> T + UnwindSafe) -> std::thread::Result<T> {
-    thread_local! {
-        static QUIET: Cell<bool> = const { Cell::new(false) };
-    }
-    static HOOK: Once = Once::new();
-    // The hook is process-wide, so it must still report panics of other threads.
-    HOOK.call_once(|| {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            if !QUIET.get() {
-                report(panic);
-            }
-        }));
-    });
-    QUIET.set(true);
-    let done = std::panic::catch_unwind(work);
-    QUIET.set(false);
-    done
 }
 
 /// Converts a redb error for the database at `path` into an error for the operator.

@@ -5,6 +5,7 @@
 //! [`understands`].
 
 mod compose;
+mod document;
 mod layer;
 
 use narun_blobs::inventory::Cleanup;
@@ -34,10 +35,11 @@ use narun_node::usage::wire as usage_wire;
 type Decoder = fn(&[u8]) -> bool;
 
 /// Each decoder has a corpus directory and a fuzz target of the same name.
-pub const ALL: [(&str, Decoder); 25] = [
+pub const ALL: [(&str, Decoder); 26] = [
     ("message", message),
     ("swim", swim),
     ("news", news),
+    ("document", document::understands),
     ("record", record),
     ("welcome", welcome),
     ("join", join::understands),

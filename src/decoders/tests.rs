@@ -14,7 +14,7 @@ use narun_core::ids::{BlobHash, ClusterId, InstanceId, NodeName, RunId, ServiceN
 use narun_core::terminal::Size;
 use narun_core::time::Wall;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, REMOVAL_DOMAIN, Removal, Role};
-use narun_crdt::catalog::DocKey;
+use narun_crdt::catalog::{DocKey, DocState};
 use narun_crdt::document::{Actor, RevisionId};
 use narun_crdt::roster::{Stamp, Subject};
 use narun_exec::logs::Stream;
@@ -43,6 +43,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let mut catalog = Catalog::default();
     let (_, first) = catalog.put_revision(&key, actor, |_| b"a revision".to_vec());
     let deleted = catalog.delete(&key, actor, Wall(5)).unwrap();
+    let whole = catalog.since(&DocState::nothing(key.clone())).unwrap();
     let mut roster = Roster::default();
     let stamp = Stamp { boot: 1, version: 1 };
     let record = roster.write(&Gullible, Subject::facts(), stamp, Some(&7_u32)).unwrap();
@@ -135,12 +136,11 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
             Message::Repair { documents: vec![first.clone()], records: vec![record.clone()], more: true }.encode(),
         ),
         ("message", "later", bytes(&(1000_u32, "later"))),
+        ("document", "revision", first.changes.clone()),
+        ("document", "whole", whole.changes.clone()),
+        ("document", "deleted", deleted.changes.clone()),
         ("news", "revision", Update::Document(first).encode()),
-        (
-            "news",
-            "whole",
-            Update::Document(catalog.since(&narun_crdt::catalog::DocState::nothing(key)).unwrap()).encode(),
-        ),
+        ("news", "whole", Update::Document(whole).encode()),
         ("news", "deleted", Update::Document(deleted).encode()),
         ("news", "record", Update::Record(record.clone()).encode()),
         ("record", "facts", bytes(&record)),
