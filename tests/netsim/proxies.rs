@@ -33,6 +33,8 @@ pub(crate) struct HostProxies {
 struct State {
     runs: BTreeMap<RunId, Run>,
     node: Option<Link>,
+    /// The domains whose TLS routes have ended, however briefly.
+    unrouted: BTreeSet<String>,
 }
 
 struct Run {
@@ -54,6 +56,8 @@ struct Link {
     keys: Option<Arc<ForProxy>>,
     /// The connected runs, each with the status that it has sent last.
     connected: BTreeMap<RunId, Option<Status>>,
+    /// The domains whose TLS routes have ended since the last delivery of the table.
+    unrouted: BTreeSet<String>,
 }
 
 impl HostProxies {
@@ -118,9 +122,10 @@ impl HostProxies {
     /// Delivers the node's table and the changed statuses. Until the next call, both are in transit. `peer` returns the
     /// runs of another proxy, if this one reaches it.
     pub(crate) fn exchange<'a>(&self, peer: impl Fn(&NodeName) -> Option<&'a BTreeSet<RunId>>) {
-        let State { runs, node } = &mut *self.lock();
+        let State { runs, node, unrouted } = &mut *self.lock();
         let Some(link) = node.as_mut().filter(|link| !link.life.is_over() && !link.life.is_stalled()) else { return };
         let Some(table) = &link.table else { return };
+        unrouted.append(&mut link.unrouted);
         for (id, sent) in &mut link.connected {
             let Some(run) = runs.get_mut(id) else { continue };
             run.table = Some(table.clone());
@@ -164,6 +169,11 @@ impl HostProxies {
         runs.find_map(|run| Some((run.table.clone()?, run.keys.clone().unwrap_or_default())))
     }
 
+    /// The domains whose TLS routes have ended since the last call, even if they are back.
+    pub(crate) fn take_unrouted(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.lock().unrouted)
+    }
+
     /// Whether a run responds to an ACME challenge.
     pub(crate) fn answers(&self, key_authorization: &String) -> bool {
         self.lock().runs.values().any(|run| run.challenges().any(|known| known == key_authorization))
@@ -184,12 +194,17 @@ fn backends(table: &Option<Arc<Table>>) -> impl Iterator<Item = &Backend> {
     table.iter().flat_map(|table| table.services.values()).flat_map(|upstream| &upstream.backends)
 }
 
+fn tls_domains(table: &Table) -> BTreeSet<String> {
+    table.routes.iter().filter(|route| route.tls).map(|route| route.host.clone()).collect()
+}
+
 /// A node process's connection to its host's proxy.
 pub(crate) struct SimProxies(HostProxies);
 
 impl SimProxies {
     pub(crate) fn new(proxies: HostProxies, life: Arc<NodeProcess>, outbox: Outbox) -> Self {
-        proxies.lock().node = Some(Link { life, outbox, table: None, keys: None, connected: BTreeMap::new() });
+        let (connected, unrouted) = Default::default();
+        proxies.lock().node = Some(Link { life, outbox, table: None, keys: None, connected, unrouted });
         Self(proxies)
     }
 }
@@ -201,7 +216,10 @@ impl Proxies for SimProxies {
         match control {
             ProxyControl::Connect(run, _) => drop(link.connected.insert(run, None)),
             ProxyControl::Disconnect(run) => drop(link.connected.remove(&run)),
-            ProxyControl::Table(table) => link.table = Some(table),
+            ProxyControl::Table(table) => {
+                let before = link.table.replace(table.clone()).as_deref().map(tls_domains).unwrap_or_default();
+                link.unrouted.extend(&before - &tls_domains(&table));
+            }
             ProxyControl::Bundles(..) => {}
             ProxyControl::Keys(keys) => link.keys = Some(keys),
         }

@@ -40,6 +40,15 @@ struct Store {
     revision: Option<String>,
     /// The hosts that have listed the last copy, or that release and the instance on its host.
     known_to: BTreeSet<usize>,
+    /// Whether the last copy replaces one that has left with its node. The revision still names that node.
+    is_unplanned: bool,
+}
+
+impl Store {
+    /// Whether the host of the last copy has left, or may have.
+    fn was_left(&self, world: &World, history: &History) -> bool {
+        self.copies.last().is_some_and(|(host, _)| history.departing.contains(host) || !world.is_member(*host))
+    }
 }
 
 #[derive(Default)]
@@ -88,6 +97,10 @@ impl Data {
             let is_new = rows.is_empty() && installation == 0;
             let is_same = |store: &&Store| store.copies.last() == Some(&copy) && (store.volume == given.id || !is_new);
             let known_to = before.as_ref().filter(is_same).map(|store| store.known_to.clone()).unwrap_or_default();
+            let is_unplanned = before.as_ref().is_some_and(|store| match is_same(&store) {
+                true => store.is_unplanned,
+                false => is_new && store.was_left(world, history),
+            });
             // A second volume of the same name is empty, or has the rows of a part that was renamed on this host.
             let is_second = |it: &&Store| it.volume == given.id && installation == 0 && it.rows.is_disjoint(&rows);
             let unknown = before.as_ref().filter(is_second).and_then(|it| rival_of(run, it));
@@ -112,7 +125,8 @@ impl Data {
             }
             copies.push(copy);
             let (mark, revision) = (run.mark(), first_revision(world, run));
-            self.stores.insert(key, Store { rows, volume: given.id.clone(), copies, rival, mark, revision, known_to });
+            let volume = given.id.clone();
+            self.stores.insert(key, Store { rows, volume, copies, rival, mark, revision, known_to, is_unplanned });
         }
     }
 
@@ -154,7 +168,7 @@ impl Data {
                 store.filter(|store| store.volume == given.id).filter(is_here).map(|store| write(&mut store.rows));
             }
         }
-        for Store { volume, copies, mark, revision, known_to, .. } in self.stores.values_mut() {
+        for Store { volume, copies, mark, revision, known_to, is_unplanned, .. } in self.stores.values_mut() {
             let home = copies.last().map(|(host, _)| world.hosts[*host].key);
             let is_last = |it: &VolumeView| it.id == *volume && Some(it.node_key) == home;
             let is_there = |it: &InstanceView| it.index == volume.instance.index && Some(it.node_key) == home;
@@ -166,7 +180,8 @@ impl Data {
                 }
                 let service = &volume.instance.service;
                 let mut revisions = view.service(service.as_str()).into_iter().flat_map(|it| it.history.iter());
-                let is_shown = |it: &InstanceView| it.run.is_some() || !lacks_place(&view, service, it.index);
+                let is_shown =
+                    |it: &InstanceView| it.run.is_some() || !(*is_unplanned || lacks_place(&view, service, it.index));
                 view.volumes.iter().any(is_last)
                     || (view.instances_of(service).iter().any(|it| is_there(it) && is_shown(it))
                         && revisions.any(|it| {
@@ -248,8 +263,7 @@ fn judge_empty(
         warns(release) || (is_replaced && history.releases.values().any(|it| it.role == release.role && warns(it)));
     // A departure lists the volumes that stay behind.
     let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
-    let was_left =
-        store.copies.last().is_some_and(|(host, _)| history.departing.contains(host) || !world.is_member(*host));
+    let was_left = store.was_left(world, history);
     // The data is still mounted, at another path.
     let has_moved = run.plan.volumes.iter().any(|it| it.id == store.volume && it.id != *id);
     let was_dropped = history.releases_of(run.service()).any(|it| it.spec.volumes.iter().all(|it| it.name != id.name));

@@ -146,6 +146,11 @@ pub(in crate::search) struct Certificates(BTreeMap<(usize, String), (Instant, St
 impl Certificates {
     pub(in crate::search) fn check(&mut self, world: &World, history: &History) {
         let mut before = std::mem::take(&mut self.0);
+        for (host, it) in world.hosts.iter().enumerate() {
+            for domain in it.keeper.proxies().take_unrouted() {
+                before.remove(&(host, domain));
+            }
+        }
         for (host, (table, keys)) in
             world.hosts.iter().enumerate().filter_map(|(at, it)| Some((at, it.keeper.proxies().serving()?)))
         {
