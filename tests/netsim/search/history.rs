@@ -52,6 +52,8 @@ pub(super) struct History {
     pub(super) deleted: BTreeMap<(usize, ServiceName), Arc<ServiceSpec>>,
     /// What ran before the last `up` of each app, unless users have done more to the app since.
     pub(super) before_up: BTreeMap<&'static str, (RevisionId, Running)>,
+    /// What the rollbacks of apps have told users about each part.
+    pub(super) rollback_notes: BTreeMap<ServiceName, Vec<String>>,
     /// The acknowledged writes of the Terraform state, in order.
     pub(super) states: Vec<StateContent>,
     pub(super) slot_runs: SlotRuns,

@@ -255,12 +255,15 @@ fn judge_empty(
     let services = [run.service(), &store.volume.instance.service];
     let asks = [Kind::Delete, Kind::DeleteApp, Kind::DeleteVolumes];
     let was_asked = services.iter().any(|it| history.has(it, &asks) || history.rewound.contains(*it));
-    let warns = |it: &Release| it.notes.iter().any(|note| note.contains(&format!("volume `{}`", store.volume.name)));
+    let is_warning = |note: &String| note.contains(&format!("volume `{}`", store.volume.name));
+    let warns = |it: &Release| it.notes.iter().any(is_warning);
+    let rollback_warns = history.rollback_notes.get(services[1]).is_some_and(|notes| notes.iter().any(is_warning));
     // The deploy that has warned of a replacement may have been superseded before it started. A part may have
     // dropped the volume before it was renamed.
     let is_replaced = (&id.instance.service, &id.name) != (&store.volume.instance.service, &store.volume.name);
-    let was_warned =
-        warns(release) || (is_replaced && history.releases.values().any(|it| it.role == release.role && warns(it)));
+    let was_warned = warns(release)
+        || (is_replaced
+            && (rollback_warns || history.releases.values().any(|it| it.role == release.role && warns(it))));
     // A departure lists the volumes that stay behind.
     let has_snapshot = || world.view(run.host).snapshots.all.iter().any(|it| it.source.snapshot.volume == store.volume);
     let was_left = store.was_left(world, history);

@@ -248,7 +248,11 @@ pub(super) async fn roll_back(user: User) -> Option<()> {
     let with_secrets = random::stream(user.setup.plan.seed, "with secrets").random_bool(0.5);
     let (app, remove) = (user.app(), all_parts(&user));
     let rollback = AppRollback { app, revision: None, remove, with_secrets, stamp: None, dry_run: false };
-    user.ask(Request::RollBackApp(Box::new(rollback))).await
+    let Response::AppRevised(revised) = user.send(Request::RollBackApp(Box::new(rollback))).await? else { return None };
+    for part in revised.parts {
+        user.with_history(|history| history.rollback_notes.entry(part.service).or_default().extend(part.notes));
+    }
+    Some(())
 }
 
 pub(super) async fn down(user: User) -> Option<()> {
