@@ -82,6 +82,11 @@ impl DryRuns {
 }
 
 impl ClusterState {
+    /// Replaces `local` with this node's name, which the checks of nodes and of volumes need.
+    pub(super) fn resolve_local(&self, spec: &mut ServiceSpec) -> Result<(), Refusal> {
+        spec.resolve_local(&self.config.name).map_err(|mistake| Refusal::invalid(mistake.to_string()))
+    }
+
     /// Checks a deploy, and completes its specification with what it inherits.
     fn checked_deploy(&self, deploy: &mut Deploy) -> Result<CheckedDeploy, Refusal> {
         let Deploy { spec, images, acks, dry_run, files, stopped, rules, .. } = deploy;
@@ -104,6 +109,7 @@ impl ClusterState {
                 Refusal::invalid("only the parts of an app can have `sharedVolumes`").hint("see `narun up --help`")
             );
         }
+        self.resolve_local(spec)?;
         self.add_image_volumes(spec, images);
         self.continue_volumes(&mut [&mut *spec], None);
         let volumes = self.compare_volumes(&[(spec, self.origin_of(&spec.name))], &[], None);
@@ -204,7 +210,7 @@ impl ClusterState {
         if spec.confinement.reach.is_some() {
             self.all_know("`reach`", Feature::Reach)?;
         }
-        spec.resolve_local(&self.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
+        self.resolve_local(spec)?;
         new.iter().try_for_each(|new| self.check_file(new, dry_run))?;
         let files = self.pinned(spec, new)?;
         self.check_secrets(spec)?;

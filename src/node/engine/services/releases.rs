@@ -69,7 +69,7 @@ pub(crate) fn prepare_builds(cluster: &ClusterState, builds: NewBuilds, out: &mu
         return refuse(RefusalCode::Invalid, "a build needs one folder and the field `build`".to_owned());
     }
     cluster.check_release(&spec, &images, true)?;
-    spec.resolve_local(&cluster.config.name).map_err(|it| Refusal::invalid(it.to_string()))?;
+    cluster.resolve_local(&mut spec)?;
     let revision = cluster.revision(&spec, Draft::of_job(images.clone(), Vec::new()), None);
     let rev = Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &cluster.files, &cluster.secrets);
     let Some(current) = rev else { return refuse(RefusalCode::Invalid, "invalid specification".to_owned()) };

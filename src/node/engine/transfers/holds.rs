@@ -20,7 +20,7 @@ pub(crate) fn is_unique(spec: &ServiceSpec) -> bool {
 }
 
 /// Whether a specification's `nodes` leaves a node out.
-pub(super) fn excludes(spec: &ServiceSpec, node: &NodeName) -> bool {
+pub(crate) fn excludes(spec: &ServiceSpec, node: &NodeName) -> bool {
     let Placement::Named(places) = &spec.placement else { return false };
     places.iter().all(|place| !matches!(&place.node, Place::Node(name) if name == node))
 }

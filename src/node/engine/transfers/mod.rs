@@ -42,7 +42,7 @@ use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::snapshots::Source;
 
-pub(crate) use holds::is_unique;
+pub(crate) use holds::{excludes, is_unique};
 pub use requests::{Places, TransferRequest};
 pub(crate) use steps::MOVE;
 pub use view::{DataLoss, SourceView, TransferView};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{AppName, NodeName, ServiceName};
+use narun_core::ids::{AppName, NodeKey, NodeName, ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_crdt::revision::{Rename, VolumeKey};
 use narun_spec::ServiceSpec;
@@ -12,7 +12,7 @@ use narun_spec::image_volumes::is_of_image;
 
 use super::renames::{Renames, keys};
 use crate::ClusterState;
-use crate::transfers::is_unique;
+use crate::transfers::{excludes, is_unique};
 
 /// The maximum number of renames that connect the volumes of one service. Each of its revisions records them, within
 /// the space that is left beside the specification.
@@ -81,6 +81,15 @@ impl ClusterState {
         let keeping = specs.iter().map(|(spec, _)| spec).filter(|spec| spec.container.keeps_image_volumes);
         let temporary = keeping.filter_map(|it| Some((it.name.clone(), it.why_no_implicit_volumes()?))).collect();
         Comparison { app, before, after, asking, unwritten, copies, temporary, places, new, renames }
+    }
+
+    /// The copies of a volume on the nodes of the last revision that declared it, or all if those nodes have none.
+    fn newest_copies<'a>(&'a self, key: &'a VolumeKey) -> Vec<(&'a NodeKey, &'a VolumeId)> {
+        let mut history = self.services.get(&key.service).into_iter().flat_map(|service| &service.history);
+        let last = history.find(|rev| keys(&rev.spec, rev.revision.origin).any(|(declared, _)| declared == *key));
+        let is_older = |node| last.zip(self.name_of(node)).is_some_and(|(rev, name)| excludes(&rev.spec, name));
+        let (older, newest): (Vec<_>, Vec<_>) = self.copies_of(key).partition(|(node, _)| is_older(node));
+        if newest.is_empty() { older } else { newest }
     }
 }
 
@@ -243,14 +252,15 @@ impl Comparison<'_> {
     fn check_return(&self, cluster: &ClusterState, key: &VolumeKey) -> Result<(), Refusal> {
         let (named, service) = (&self.places[&key.service], cluster.services.get(&key.service));
         let service = service.filter(|it| named.is_empty() && is_unique(&it.current.spec));
-        let copies: Vec<_> = cluster.copies_of(key).collect();
+        let copies = cluster.newest_copies(key);
         for (left, id) in &copies {
             let mut nodes: BTreeSet<_> =
                 named.iter().filter_map(|name| Some(cluster.nodes.by_name(name)?.key)).collect();
             nodes.extend(service.into_iter().flat_map(|service| cluster.holders_of(service, id.instance.index)));
             if let Some(to) = nodes.first().filter(|_| nodes.iter().all(|node| !copies.contains(&(node, id)))) {
+                let how = if cluster.has_volume(to, id) { "with older data" } else { "empty" };
                 let (left, to) = (cluster.shown(left), cluster.shown(to));
-                let text = format!("the data of `{id}` is on `{left}`, so it would start empty on `{to}`");
+                let text = format!("the data of `{id}` is on `{left}`, so it would start {how} on `{to}`");
                 let stay = if named.is_empty() { String::new() } else { format!("name `{left}` in `nodes`, or ") };
                 let hint = format!(
                     "{stay}copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {left}`"

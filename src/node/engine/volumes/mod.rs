@@ -716,7 +716,28 @@ mod tests {
         a.deploy("{name: db, tag: v2, nodes: [{name: n2}]}").unwrap();
         exchange(&mut a, &mut b);
         assert_eq!(a.deploy(&on("n2")).unwrap_err().code, RefusalCode::Conflict);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        assert_eq!(b.deploy(&on("local")).unwrap_err().code, RefusalCode::Conflict);
         a.deploy(&on("n1")).unwrap();
+    }
+
+    #[test]
+    fn a_volume_is_not_declared_again_on_a_node_with_older_data() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        let on = |nodes: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]"));
+        let (first, second, both) = (on("{name: n1}"), on("{name: n2}"), on("{name: n1}, {name: n2}"));
+        for spec in [&both, &first, "{name: db, tag: v2, nodes: [{name: n1}]}"] {
+            a.deploy(spec).unwrap();
+            exchange(&mut a, &mut b);
+            obey(&mut a, &mut disks[0]);
+            obey(&mut b, &mut disks[1]);
+            exchange(&mut a, &mut b);
+        }
+        assert_eq!(disks.each_ref().map(BTreeSet::len), [1, 1]);
+        assert_eq!(a.deploy(&second).unwrap_err().code, RefusalCode::Conflict);
+        a.deploy(&first).unwrap();
     }
 
     #[test]
