@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 readonly TESTS=(escapes:: limits:: sandbox:: spaces:: volumes::folders_hold)
 # An emulated machine starts processes fifty times slower.
-readonly SECONDS_MAX=900
+readonly SECONDS_MAX=1500
 
 kernels=("$@")
 ((${#kernels[@]} > 0)) || kernels=(6.12 6.1)

@@ -468,7 +468,9 @@ pub(crate) fn again_as_nobody(filter: &str, group: Option<&Path>) -> Option<Agai
         inside.arg(command.get_program()).args(command.get_args());
         command = inside;
     }
-    command.args([filter, "--test-threads=2"]).env("TMPDIR", dir.path()).env(EXE_VARIABLE, &narun);
+    // An emulated machine needs two CPU seconds to start a keeper, and runs two of these commands at once.
+    let threads = if is_emulated() { "--test-threads=1" } else { "--test-threads=2" };
+    command.args([filter, threads]).env("TMPDIR", dir.path()).env(EXE_VARIABLE, &narun);
     if group.is_some() {
         command.env(GROUPED_VARIABLE, "1");
     }
@@ -534,6 +536,11 @@ impl DelegatedGroup {
         let group = Self(path);
         for file in [".", "cgroup.procs", "cgroup.subtree_control", "cgroup.threads"] {
             std::os::unix::fs::chown(group.0.join(file), Some(NOBODY), Some(NOBODY)).ok()?;
+        }
+        // With the `cpu` controller, all its processes together would get only as much time as one process beside it.
+        let weight = group.0.join("cpu.weight");
+        if weight.exists() {
+            fs::write(weight, "300").expect("the weight of a new cgroup");
         }
         Some(group)
     }
