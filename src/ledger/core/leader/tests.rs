@@ -1,6 +1,7 @@
 //! Tests that drive a leader directly.
 
 use narun_core::ids::{RunId, ServiceName};
+use narun_spec::CatchUp;
 
 use super::*;
 use crate::command::{Claim, CronKey, Decide, Reply, Stamped};
@@ -511,6 +512,33 @@ fn a_deleted_spec_s_job_is_retired_after_a_while_and_forgotten_a_day_later() {
     cluster.live(SECOND);
     assert_eq!(cluster.proposed, [Command::Forget { cron_job: cron_job("backup") }]);
     assert_eq!(cluster.machine.account(&cron_job("backup")), None);
+}
+
+#[test]
+fn a_new_cron_job_records_the_timetables_of_one_day_before_it() {
+    let mut cluster = Cluster::of(1);
+    cluster.wants.rules = Rules::V0_14;
+    cluster.live(SECOND);
+    let since = cluster.now.wall;
+    let deployed = |age: Duration, expression: &str| {
+        let (expression, zone) = (expression.to_owned(), "UTC".to_owned());
+        let timetable =
+            Timetable { expression, zone, deadline_seconds: 60, catch_up: CatchUp::Latest, is_suspended: false };
+        Deployed { at: Wall(since.0 - age.as_millis() as u64), timetable: Arc::new(timetable), is_per_node: false }
+    };
+    let (forgotten, recent) = (deployed(FORGET_AFTER, "1 * * * *"), deployed(FORGET_AFTER - SECOND, "2 * * * *"));
+    let current = deployed(Duration::ZERO, "3 * * * *").timetable;
+    let expected = [(recent.at, Some(recent.timetable.missed())), (since, Some(Timetable::clone(&current)))];
+    let (slots, earlier) = (WantedSlots::By(current), vec![forgotten, recent]);
+    let wanted = Wanted { nodes: vec![node(1)], since, slots, scoped_since: since, earlier };
+    cluster.wants.leases.insert(cron("backup"), wanted);
+    cluster.wants.version += 1;
+    cluster.live(20 * SECOND);
+    let edits = cluster.proposed.into_iter().filter_map(|command| match command {
+        Command::Reschedule { edit, .. } => Some((edit.deployed, edit.timetable)),
+        _ => None,
+    });
+    assert_eq!(edits.collect::<Vec<_>>(), expected);
 }
 
 #[test]

@@ -104,6 +104,20 @@ fn a_host_gets_one_certificate_whenever_the_issuer_dies() {
 }
 
 #[test]
+fn an_account_and_a_certificate_are_kept_if_the_lease_lapses_during_their_tasks() {
+    let mut world = World::new(0, &[true]);
+    world.deploy(&format!("{{host: {HOST}}}")).unwrap();
+    world.until(|world| world.ca.accounts == 1);
+    world.stall(10 * SECOND);
+    assert_eq!(world.issuer(), None);
+    world.until(|world| world.ca.orders.iter().any(|order| order.outcome.is_some()));
+    world.stall(10 * SECOND);
+    assert_eq!((world.issuer(), world.row().state), (None, CertificateState::Valid));
+    world.until(|world| world.serves(HOST));
+    assert_eq!((world.ca.accounts, world.ca.orders.len()), (1, 1));
+}
+
+#[test]
 fn a_silent_ledger_is_a_problem_once_a_route_needs_a_certificate() {
     let mut world = World::new(0, &[true]);
     world.deploy(&format!("{{host: {HOST}, tls: off}}")).unwrap();

@@ -185,6 +185,16 @@ impl World {
         self.wait(Duration::from_secs(15));
     }
 
+    /// Lets time pass without a turn, as on overloaded hosts. The nodes then get the outcomes of their tasks first.
+    pub(super) fn stall(&mut self, span: Duration) {
+        self.now = Now { mono: self.now.mono + span, wall: self.now.wall.plus(span) };
+        for host in self.hosts.iter_mut().filter(|host| host.is_up) {
+            let outcomes = host.outcomes.drain(..);
+            host.node.now = self.now;
+            host.node.inputs(outcomes.map(|(id, it)| Input::Certified { id, outcome: Box::new(it) }).collect());
+        }
+    }
+
     pub(super) fn step(&mut self) {
         self.now = Now { mono: self.now.mono + STEP, wall: self.now.wall.plus(STEP) };
         let voters = (0..self.hosts.len()).map(key).collect();
