@@ -1,4 +1,6 @@
-//! Time limits while a node's process is down, and a keeper that stops responding.
+//! Time limits while a node's process is down or hangs, and a keeper that stops responding.
+
+use std::fs;
 
 use crate::cluster::{Cluster, eventually, text};
 use crate::host::{hang, lives};
@@ -14,6 +16,30 @@ fn the_keeper_stops_a_job_at_its_timeout_while_the_node_is_down() {
     eventually("the program to be stopped", || (!lives(pid)).then_some(()));
     cluster[0].start();
     eventually("its result", || (cluster[0].json(&["job", "info", &job])["state"] == "timed-out").then_some(()));
+}
+
+#[test]
+fn the_keeper_kills_a_singleton_before_its_hung_node_loses_the_lease() {
+    let cluster = Cluster::start(3);
+    let starts = cluster.file("starts", "");
+    // The lock is free only if no process of an earlier instance is left.
+    let script = format!("exec 9>>{starts}\nflock -n 9 && echo alone >&9 || echo beside >&9\nexec sleep 600");
+    let spec = cluster.file("db.yaml", "{name: db, tag: v1, singleton: true}");
+    cluster[0].ok(&["deploy", "--config", &spec, "--wait", &cluster.script("db", &script)]);
+    let first = cluster[0].running("db", 1).remove(0);
+    let holder = (0..3).map(|at| &cluster[at]).find(|node| node.name == first.node).unwrap();
+    let recorded = || fs::read_to_string(&starts).unwrap();
+    let before = eventually("the first start", || Some(recorded()).filter(|text| !text.is_empty()));
+
+    holder.signal(libc::SIGSTOP);
+    let after = eventually("a start on another node", || Some(recorded()).filter(|text| *text != before));
+    assert!(after.lines().all(|start| start == "alone"), "{after}");
+    assert!(!lives(first.pid()));
+
+    holder.signal(libc::SIGCONT);
+    eventually("no problem", || (holder.run(&["status", "--check"]).code == 0).then_some(()));
+    holder.running("db", 1);
+    assert!(recorded().lines().all(|start| start == "alone"), "{}", recorded());
 }
 
 #[test]
