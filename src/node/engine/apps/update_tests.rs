@@ -172,6 +172,24 @@ fn no_move_prevents_the_rollback_of_an_update() {
 }
 
 #[test]
+fn a_failed_update_is_rolled_back_although_its_instance_has_waited_for_a_rename() {
+    const CHECK: &str = "health: {tcp: {port: 80}, retries: 1},";
+    let part = |fields, volume| format!("services: {{db: {{nodes: [{{name: n1}}], {fields} volumes: [{volume}]}}}}");
+    for (service, volume) in [("db", X), ("db", RENAMED), ("shop-db", RENAMED)] {
+        let mut hosts = Hosts::new();
+        for (fields, volume) in [("", X), (CHECK, volume)] {
+            let _ =
+                if service == "db" { hosts.update(fields, volume) } else { hosts.up(&part(fields, volume)).unwrap() };
+        }
+        let started: Vec<String> = (0..4).flat_map(|_| hosts.run()).collect();
+        let view = hosts.0[0].node.engine.view();
+        assert_eq!(view.service(service).unwrap().current.spec.health, None, "{service} {volume}");
+        assert_eq!(started.last(), Some(&format!("{service}-0: {service}-0/x")));
+        assert_eq!(hosts.volumes(), [format!("{service}-0/x")]);
+    }
+}
+
+#[test]
 fn a_rename_waits_for_pre_deploy() {
     let mut hosts = Hosts::with(X);
     assert_eq!(hosts.update(WAITS, RENAMED), [""; 0]);

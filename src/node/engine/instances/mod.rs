@@ -75,6 +75,8 @@ pub(crate) struct Instances {
     here: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
     /// With `order: start-first`, instances that keep running until their replacements are ready.
     outgoing: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
+    /// Instances that have stopped for a brief wait. Only they know what a failed update would return to.
+    waiting: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
     /// Replaced runs with ports, and until when they keep running. Clients may still have their addresses.
     leaving: BTreeMap<(InstanceId, Option<RunId>), Leaving>,
     /// The instance that each run belongs to.
@@ -524,11 +526,13 @@ impl Instances {
         for (_, exited) in outgoing.extract_if(.., |_, one| one.is_idle()) {
             exited.run().map(|run| self.runs.remove(&run));
         }
+        let mut waiting = self.waiting.remove(name).unwrap_or_default();
         let asked = service.map(|service| Asked::of(service, &here, around));
         match &asked {
             Some(asked) => {
                 let new: Vec<u32> = assignments.keys().copied().filter(|index| !here.contains_key(index)).collect();
-                here.extend(begin(&new, asked, name, around));
+                let begun = begin(&new, asked, name, around).into_iter();
+                here.extend(begun.map(|(index, one)| (index, one.resuming(waiting.get(&index)))));
             }
             None => assignments.clear(),
         }
@@ -626,9 +630,11 @@ impl Instances {
                 }
             }
             if is_gone {
-                here.remove(&index);
+                waiting.extend(here.remove_entry(&index));
             }
         }
+        let waits = |index: u32| around.assignments.iter().any(|it| it.index == index && it.waits_on(&around.me));
+        waiting.retain(|index, _| waits(*index));
         self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
         for one in here.values_mut().chain(outgoing.values_mut()) {
             if let Some((run, pid)) = one.ask_if_alive(around.now.mono) {
@@ -639,7 +645,7 @@ impl Instances {
         let runs = here.values().chain(outgoing.values()).filter(|_| is_inspected);
         self.inspections.settle(name, runs, around.now.mono, out);
         self.leaving.retain(|(id, _), leaving| id.service != *name || leaving.until > around.now.mono);
-        for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing)] {
+        for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing), (&mut self.waiting, waiting)] {
             if !settled.is_empty() {
                 table.insert(name.clone(), settled);
             }

@@ -357,6 +357,16 @@ impl Supervisor {
         Self { exit, started_at, stop, slot, ran_before, ..Self::new(target) }
     }
 
+    /// Continues the update that an instance was part of when it stopped for a wait.
+    #[must_use]
+    pub fn resuming(self, stopped: Option<&Self>) -> Self {
+        let ran_before = stopped.and_then(|stopped| match stopped.target.launch_hash == self.target.launch_hash {
+            true => stopped.ran_before.filter(|_| !stopped.was_ready),
+            false => stopped.successor(self.target).ran_before,
+        });
+        Self { ran_before: ran_before.or(self.ran_before), ..self }
+    }
+
     /// Adopts an instance that was found running. `before` is this node's report of it from before the node restarted.
     pub fn adopt(kept: &Kept, now: Mono, before: Option<&InstanceReport>) -> Self {
         let target = Target { launch_hash: kept.plan.launch_hash, revision: kept.plan.revision };

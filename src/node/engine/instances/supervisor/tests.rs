@@ -601,6 +601,23 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     assert!(one.report(0).error.unwrap().starts_with("not healthy within 25 s: "));
 }
 
+#[test]
+fn an_update_knows_what_ran_before_a_wait_until_it_has_worked() {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let resumed =
+        |stopped: &Supervisor, n| Supervisor::new(target(n)).resuming(Some(stopped)).report(0).revision_before;
+    let mut one = running(2, &mut rng);
+    one.settle(at(Mono(0) + READY_AFTER), Some(&desired(2)), &mut rng);
+    assert_eq!((resumed(&one, 2), resumed(&one, 1)), (None, Some(2)));
+    one.settle(at(Mono(2_000)), Some(&desired(1)), &mut rng);
+    one.exited(Mono(2_000), exit(0));
+    one.settle(at(Mono(2_000)), Some(&desired(1)), &mut rng);
+    launch(&mut one, Mono(2_000), 101);
+    assert_eq!(resumed(&one, 1), Some(2));
+    one.settle(at(Mono(2_000) + READY_AFTER), Some(&desired(1)), &mut rng);
+    assert_eq!(resumed(&one, 1), None);
+}
+
 proptest! {
     /// A launch is requested only while nothing is running, so an instance never has two processes.
     #[test]
