@@ -308,6 +308,32 @@ fn a_dropped_volume_keeps_its_data_while_the_instance_moves_away_and_back() {
 }
 
 #[test]
+fn a_deploy_does_not_name_only_the_node_that_a_volume_has_left() {
+    let cluster = Cluster::start(2);
+    let deploy_on = |node: &str| {
+        let spec = format!("{{name: db, tag: v1, nodes: [{{name: {node}}}], volumes: [{{name: data, path: data}}]}}");
+        cluster[0].run(&["deploy", "--config", &cluster.file("db.yaml", spec), &cluster.sleeper(), "--wait"])
+    };
+    let has_volumes = |expected: &[&str]| {
+        eventually("the volumes", || (states(&cluster[0], "db") == expected).then_some(()));
+    };
+    assert_eq!(deploy_on("n1").code, 0);
+    has_volumes(&["used"]);
+    cluster[0].ok(&["volume", "move", "db-0", "--node", "n2"]);
+    has_volumes(&["deleted", "used"]);
+    assert_eq!(deploy_on("all").code, 0);
+    has_volumes(&["deleted", "used", "used"]);
+    deploy_on("n1").refused(1, &["`n2`", "`narun volume delete db-0 --node n2`"]);
+
+    cluster[0].ok(&["service", "stop", "db"]);
+    has_volumes(&["deleted", "idle", "idle"]);
+    cluster[0].ok(&["volume", "delete", "db-0", "--node", "n2", "-y"]);
+    has_volumes(&["deleted", "deleted", "idle"]);
+    assert_eq!(deploy_on("n1").code, 0);
+    assert_eq!(cluster[0].running("db", 1)[0].node, "n1");
+}
+
+#[test]
 fn a_stop_takes_a_last_snapshot_for_the_failover() {
     fails_over_with_all_writes(|node| drop(node.ok(&["stop"])));
 }

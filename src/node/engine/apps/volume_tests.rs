@@ -10,7 +10,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::Up;
 use super::tests::{request, roll_back, up};
-use crate::effect::{Effect, VolumeChange};
+use crate::effect::{Effect, Response, VolumeChange};
 use crate::input::{Departing, FilesEvent, Input, Request, WhichVolumes};
 use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
@@ -95,6 +95,13 @@ impl Hosts {
         Ok(self.run())
     }
 
+    /// The notes of a dry run, one on each line.
+    fn notes(&mut self, fields: &str) -> String {
+        let answer = up(&mut self.0[0].node, Up { dry_run: true, ..removing(fields) });
+        let Ok(Response::AppRevised(revised)) = answer else { panic!("{answer:?}") };
+        revised.parts.into_iter().flat_map(|part| part.notes).collect::<Vec<_>>().join("\n")
+    }
+
     /// The volumes on all disks, sorted.
     pub(super) fn volumes(&self) -> Vec<String> {
         let all: BTreeSet<&VolumeId> = self.0.iter().flat_map(|host| host.disk.keys()).collect();
@@ -110,6 +117,11 @@ impl Hosts {
 
 pub(super) fn database(key: &str, of_part: &str, volume: &str) -> String {
     format!("services: {{{key}: {{{of_part} volumes: [{{path: data, name: {volume}}}]}}}}")
+}
+
+/// A request that confirms the removal of the parts that it lacks.
+fn removing(fields: &str) -> Up {
+    Up { remove: ["shop-shared", "shop-db"].map(name).into(), ..request("v1", fields) }
 }
 
 pub(super) fn hint(refused: Result<Vec<String>, Refusal>) -> String {
@@ -367,6 +379,71 @@ fn a_renamed_part_cannot_name_a_node_without_its_data() {
     let on = |node| database("pg", &format!("renamedFrom: db, nodes: [{{name: {node}}}],"), "data");
     assert!(hint(hosts.up(&on("n1"))).contains("volume move shop-db-0"));
     assert_eq!(hosts.up(&on("n2")).unwrap(), ["shop-pg-0: shop-db-0/data"]);
+}
+
+#[test]
+fn a_move_is_suggested_only_for_a_volume_that_is_declared() {
+    let on = |node: &str| format!("nodes: [{{name: {node}}}],");
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", &on("n1"), "data")).unwrap();
+    let renamed = |node| database("db", &on(node), "main, renamedFrom: data");
+    assert!(hint(hosts.up(&renamed("n2"))).contains("`narun volume move"));
+    hosts.up("services: {db: {nodes: [{name: n2}]}}").unwrap();
+    assert!(!hint(hosts.up(&renamed("n2"))).contains("`narun volume move"));
+    assert_eq!(hosts.up(&renamed("n1")).unwrap(), ["shop-db-0: shop-db-0/data"]);
+}
+
+#[test]
+fn a_new_volume_names_the_data_that_an_earlier_deploy_has_dropped() {
+    let own = database("db", "", "data");
+    let shared = "sharedVolumes: {data: {}}, services: {db: {sharedVolumes: [{name: data, path: data}]}}";
+    for (first, old, key, volume, former) in [
+        (shared, "shop-shared-0/data", "db", "data", "shared/data"),
+        (&own, "shop-db-0/data", "db", "other", "data"),
+        (&own, "shop-db-0/data", "pg", "data", "db/data"),
+    ] {
+        let mut hosts = Hosts::new();
+        hosts.up(first).unwrap();
+        up(&mut hosts.0[0].node, removing("services: {db: {}}")).unwrap();
+        hosts.run();
+        let remedy = format!("`renamedFrom: {former}`");
+        assert!(hosts.notes(&database(key, "", volume)).contains(&remedy), "{old} {key} {volume}");
+        assert!(!hosts.notes(first).contains("renamedFrom"));
+        let renamed = database(key, "", &format!("{volume}, renamedFrom: {former}"));
+        assert!(!hosts.notes(&renamed).contains(&remedy));
+        up(&mut hosts.0[0].node, removing(&renamed)).unwrap();
+        assert_eq!(hosts.run(), [format!("shop-{key}-0: {old}")]);
+    }
+}
+
+#[test]
+fn a_deploy_names_the_data_that_it_leaves_on_a_node_and_the_way_back_to_it() {
+    let on = |nodes: &str| database("db", &format!("nodes: [{nodes}],"), "data");
+    let (first, second, both) = (on("{name: n1}"), on("{name: n2}"), on("{name: n1}, {name: n2}"));
+    let mut hosts = Hosts::new();
+    hosts.up(&second).unwrap();
+    assert!(!hosts.notes(&both).contains("`n2`"));
+    hosts.up(&both).unwrap();
+    assert!(hosts.notes(&first).contains("`n2`"));
+    hosts.up(&first).unwrap();
+    assert!(hint(hosts.up(&second)).contains("both nodes"));
+    hosts.up(&both).unwrap();
+    hosts.up(&second).unwrap();
+}
+
+#[test]
+fn an_instance_that_was_scaled_away_does_not_return_on_a_node_without_its_data() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "replicas: 2,", "data")).unwrap();
+    let first = hosts.0[0].node.engine.view().instances[0].node.clone();
+    let on_first = |replicas| database("db", &format!("nodes: [{{name: {first}, replicas: {replicas}}}],"), "data");
+    hosts.up(&on_first(1)).unwrap();
+    let scale = Request::Scale { service: name("shop-db"), node: None, replicas: 2 };
+    assert_eq!(hosts.0[0].node.request(scale).unwrap_err().code, RefusalCode::Conflict);
+    assert!(hint(hosts.up(&on_first(2))).contains("`replicas`"));
+    hosts.up(&database("db", "replicas: 2,", "data")).unwrap();
+    assert_eq!((hosts.0[0].disk.len(), hosts.0[1].disk.len()), (1, 1));
+    assert_eq!(hosts.0[0].node.engine.view().instances.iter().filter(|it| it.pid.is_some()).count(), 2);
 }
 
 #[test]

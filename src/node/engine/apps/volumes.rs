@@ -4,14 +4,12 @@
 //! a container image keeps its data when it is removed, until a user deletes the volumes.
 
 use narun_core::ids::{AppName, ServiceName};
-use narun_crdt::revision::VolumeKey;
 use narun_spec::ServiceSpec;
 
 use super::plan::{Plan, Planned};
 use crate::ClusterState;
 use crate::services::Service;
 use crate::volumes::comparison::Comparison;
-use crate::volumes::of_images::spec_of;
 
 /// Whether the data of a part stays when the part leaves its app.
 pub(crate) fn outlives_part(spec: &ServiceSpec) -> bool {
@@ -62,23 +60,12 @@ impl ClusterState {
         plan.keep_data || (!plan.parts.is_empty() && removed.any(outlives))
     }
 
-    /// A note for a new volume whose name is that of a volume which a deleted part has kept.
-    fn kept_volume_note(&self, app: &AppName, VolumeKey { service, name, .. }: &VolumeKey) -> Option<String> {
-        let has_kept = |other: &&ServiceName| {
-            let last = self.last_of_deleted(other).filter(|last| last.keep_data);
-            let spec = last.and_then(|last| spec_of(&last));
-            spec.is_some_and(|spec| outlives_part(&spec) && spec.volumes.iter().any(|it| it.name == *name))
-        };
-        let mut others = self.apps.owned(app).map(|(other, _)| other).filter(|other| *other != service);
-        let other = others.find(has_kept).filter(|_| !self.has_kept_data(service))?;
-        Some(format!("`{service}` starts with an empty volume `{name}`; `renamedFrom` takes over the one of `{other}`"))
-    }
-
     /// For a removed part, that its volumes are kept. For another, which volumes it gains and loses.
     pub(super) fn volume_notes(&self, plan: &Plan, volumes: &Comparison<'_>, name: &ServiceName) -> Vec<String> {
         if !plan.removed.contains(name) {
-            let unused = volumes.added(name).filter_map(|key| self.kept_volume_note(&plan.app, key));
-            return volumes.notes(name).into_iter().chain(unused).collect();
+            let planned = plan.parts.iter().find(|planned| planned.spec.name == *name);
+            let left = planned.and_then(|planned| self.left_volumes_note(&planned.spec, self.origin_for(planned)));
+            return volumes.notes(self, name).into_iter().chain(left).collect();
         }
         let is_kept = self.services.get(name).is_some_and(|it| outlives_part(&it.current.spec));
         let note = format!("the volumes of `{name}` are kept until `narun volume delete {name}`");

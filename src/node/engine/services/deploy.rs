@@ -114,7 +114,8 @@ impl ClusterState {
         self.continue_volumes(&mut [&mut *spec], None);
         let volumes = self.compare_volumes(&[(spec, self.origin_of(&spec.name))], &[], None);
         volumes.check(self, rules.allows_empty_volumes)?;
-        notes.extend(volumes.notes(&spec.name));
+        notes.extend(volumes.notes(self, &spec.name));
+        notes.extend(self.left_volumes_note(spec, self.origin_of(&spec.name)));
         notes.extend(self.deleted_data_note(&spec.name));
         notes.extend(crate::volumes::path_note(known, spec, images));
         notes.extend(crate::volumes::replicas_note(known, spec));

@@ -73,6 +73,7 @@ impl Editor<'_> {
         if spec == *service.current.spec {
             return Ok(unchanged(service));
         }
+        self.cluster().check_scaled_volumes(&spec)?;
         Ok(self.revise(&spec, draft, out))
     }
 

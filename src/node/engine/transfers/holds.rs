@@ -54,6 +54,14 @@ impl ClusterState {
         all.filter_map(|(instance, custody)| Some((instance.index, self.bound_by(service, instance, custody)?)))
     }
 
+    /// The node to which the last transfer has bound an instance, if it took the instance from `node`.
+    pub(crate) fn moved_from(&self, service: &Service, index: u32, node: &NodeKey) -> Option<NodeKey> {
+        let instance = &InstanceId { service: service.name.clone(), index };
+        let custody = self.transfers.all.get(instance)?;
+        let left = self.switched(service, custody).filter(|it| it.from == Some(*node) && it.to != *node);
+        left.and(self.bound_by(service, instance, custody))
+    }
+
     /// Whether an instance on a node has data that a transfer has replaced, so that what it writes is lost. It may
     /// run while its node is down, and until the node has returned and stopped it.
     pub(crate) fn is_superseded(&self, service: &Service, index: u32, node: &NodeKey) -> bool {

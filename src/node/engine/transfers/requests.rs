@@ -180,8 +180,9 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
     }
     if !cluster.is_up(from) {
         let text = format!("the volumes of `{instance}` are on `{name}`, which is down");
-        return Err(Refusal::unavailable(text)
-            .hint(format!("`narun volume restore {instance}` starts from the newest snapshot instead")));
+        return Err(Refusal::unavailable(text).hint(format!(
+            "try again when it is up; `narun volume restore {instance}` starts from a snapshot instead"
+        )));
     }
     if places.to.as_ref() == Some(name) {
         return Err(Refusal::conflict(format!("`{instance}` is already on `{name}`")));

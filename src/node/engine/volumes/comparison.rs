@@ -105,7 +105,7 @@ impl Comparison<'_> {
     }
 
     /// The volumes that a service gets, and that continue no other.
-    pub(crate) fn added<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a VolumeKey> {
+    fn added<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a VolumeKey> {
         let is_new = |key: &&VolumeKey| key.service == *name && self.renames.others(key).is_empty();
         self.only_in(&self.after, &self.before).filter(is_new)
     }
@@ -242,7 +242,11 @@ impl Comparison<'_> {
             let left = holders.iter().find(|(node, _)| !named.contains(**node));
             if let Some(((left, id), to)) = left.zip(named.iter().find(|node| !holders.contains_key(node))) {
                 let text = format!("the data of `{key}` is on `{left}`, so it would start empty on `{to}`");
-                let hint = format!("first run `narun volume move {} --from {left} --node {to}`", id.instance);
+                let mut hint = format!("name `{left}` in `nodes`");
+                // A move takes only the volumes that are declared.
+                if cluster.services.declares(&VolumeKey::of(&cluster.current_id(id))) {
+                    hint += &format!(", or first run `narun volume move {} --from {left} --node {to}`", id.instance);
+                }
                 return Err(Refusal::conflict(text).hint(hint));
             }
         }
@@ -293,7 +297,7 @@ impl Comparison<'_> {
     }
 
     /// What happens to the volumes of a service that stays or is new.
-    pub(crate) fn notes(&self, name: &ServiceName) -> Vec<String> {
+    pub(crate) fn notes(&self, cluster: &ClusterState, name: &ServiceName) -> Vec<String> {
         let is_own = |key: &&VolumeKey| key.service == *name;
         let dropped = self
             .dropped()
@@ -309,7 +313,37 @@ impl Comparison<'_> {
         });
         let in_vain = self.added(name).filter(|key| self.asking.contains(key) && !self.before.is_empty());
         let in_vain = in_vain.map(|key| format!("`{key}` starts empty: its `renamedFrom` names no volume"));
-        dropped.chain(self.unwritten_notes(name)).chain(added).chain(renamed).chain(in_vain).collect()
+        let unused = self.added(name).filter_map(|new| {
+            let old = self.dropped_earlier(cluster, new)?;
+            Some(format!("`{new}` starts without the data of `{old}`; to use it, {}", self.remedy(&old, new)))
+        });
+        dropped.chain(self.unwritten_notes(name)).chain(added).chain(renamed).chain(in_vain).chain(unused).collect()
+    }
+
+    /// A volume that an earlier deploy has dropped, and that an empty one seems to replace: it is of the same service,
+    /// or has the same name in another part.
+    fn dropped_earlier(&self, cluster: &ClusterState, new: &VolumeKey) -> Option<VolumeKey> {
+        // It returns to its own data, or replaces that of a deleted service, which has another note.
+        if cluster.reports.volumes_of(&new.service).any(|(_, held)| held.id.name == new.name) {
+            return None;
+        }
+        let parts = self.app.into_iter().flat_map(|app| cluster.apps.owned(app)).map(|(part, _)| part);
+        let held = parts.chain([&new.service]).flat_map(|service| cluster.reports.volumes_of(service));
+        let is_alike = |old: &VolumeKey| match old.service == new.service {
+            true => old.origin == new.origin && (is_of_image(&old.name) || !is_of_image(&new.name)),
+            false => {
+                old.name == new.name
+                    && !is_of_image(&old.name)
+                    && cluster.last_volumes(&old.service).is_some_and(|(origin, _)| origin == old.origin)
+            }
+        };
+        let is_unused = |old: &VolumeKey| {
+            let is_in = |volumes: &Declared| volumes.contains_key(old) || self.other_name(old, volumes).is_some();
+            let has_data =
+                cluster.has_data(old) || (!is_of_image(&old.name) && cluster.copies_of(old).next().is_some());
+            has_data && !is_in(&self.before) && !is_in(&self.after)
+        };
+        held.map(|(_, held)| VolumeKey::of(&held.id)).find(|old| is_alike(old) && is_unused(old))
     }
 
     /// Names the unwritten volumes that a service drops or replaces. Their programs may have written since the last

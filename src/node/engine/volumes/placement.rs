@@ -10,10 +10,11 @@ use narun_crdt::roster::HeldVolume;
 use narun_spec::app::owner_name;
 use narun_spec::{NamedPlace, Place, Placement, ServiceSpec, Volume};
 
-use super::is_per_node;
+use super::{is_per_node, runs_once};
 use crate::ClusterState;
 use crate::services::Service;
 use crate::services::placement::Drain;
+use crate::transfers::excludes;
 
 /// An instance index on a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +47,21 @@ impl ClusterState {
         let Some(before) = self.inherited(spec, origin) else { return Ok(()) };
         self.check_placement(spec, &before)?;
         self.check_constraints(spec, &before)
+    }
+
+    /// Rejects a number of replicas with which one would start without its volumes.
+    pub(crate) fn check_scaled_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        self.inherited(spec, self.origin_of(&spec.name)).map_or(Ok(()), |it| self.check_added_replicas(spec, &it))
+    }
+
+    /// A note for the nodes whose volumes are in use, and that `nodes` no longer names.
+    pub(crate) fn left_volumes_note(&self, spec: &ServiceSpec, origin: u32) -> Option<String> {
+        let before = self.inherited(spec, origin).filter(|it| it.spec.placement != spec.placement)?;
+        let nodes = before.used.iter().filter_map(|it| self.name_of(&it.node)).filter(|name| excludes(spec, name));
+        let nodes: BTreeSet<String> = nodes.map(|name| format!("`{name}`")).collect();
+        let (name, nodes) = (&spec.name, Vec::from_iter(nodes).join(", "));
+        (!nodes.is_empty())
+            .then(|| format!("`{name}` no longer uses its volumes on {nodes}; `narun volume list` shows their data"))
     }
 
     /// The specification for an automatic rollback, which cannot be refused. It keeps the current placement and
@@ -139,7 +155,46 @@ impl ClusterState {
                 pairs().find(|(left, new)| !wanted_nodes.contains(&left.node) && !used_nodes.contains(&new.node))
             })
             .or_else(|| pairs().find(|(left, new)| is_global && left.node == new.node));
-        parted.map_or(Ok(()), |(left, new)| Err(self.parting_refusal(before, left, new)))
+        parted.map_or(Ok(()), |(left, new)| Err(self.parting_refusal(before, left, new)))?;
+        self.check_added_replicas(spec, before)?;
+        if has_same_nodes { Ok(()) } else { self.check_moved(spec, before, &wanted) }
+    }
+
+    /// Refuses more replicas on a service's only node, if one of them has left its volumes on another node.
+    fn check_added_replicas(&self, spec: &ServiceSpec, before: &Inherited<'_>) -> Result<(), Refusal> {
+        let (Placement::Named(places), Placement::Named(earlier)) = (&spec.placement, &before.spec.placement) else {
+            return Ok(());
+        };
+        let ([_], [earlier]) = (&places[..], &earlier[..]) else { return Ok(()) };
+        let new = &self.named_positions(places) - &before.held;
+        let mut added = new.iter().filter(|new| new.index >= earlier.replicas);
+        let parted = added.find_map(|new| Some((before.held.iter().find(|left| left.index == new.index)?, new)));
+        let Some((left, new)) = parted else { return Ok(()) };
+        let (instance, from, to) =
+            (format!("{}-{}", spec.name, left.index), self.shown(&left.node), self.shown(&new.node));
+        let text = format!("`{instance}` has volumes on `{from}`, and would start with empty ones on `{to}`");
+        Err(Refusal::conflict(text).hint(format!(
+            "with `replicas` instead of `nodes`, each instance runs where its volumes are; `narun volume delete \
+             {instance} --node {from}` deletes them"
+        )))
+    }
+
+    /// Refuses the node that an instance has left by a transfer, in place of the one that got it. It would not start.
+    fn check_moved(
+        &self,
+        spec: &ServiceSpec,
+        before: &Inherited<'_>,
+        wanted: &BTreeSet<Position>,
+    ) -> Result<(), Refusal> {
+        let is_excluded = |home: &Position| self.name_of(&home.node).is_some_and(|name| excludes(spec, name));
+        let parted = wanted.iter().find_map(|new| Some((self.moved_home(before, new).filter(is_excluded)?, new)));
+        parted.map_or(Ok(()), |(home, new)| Err(self.parting_refusal(before, &home, new)))
+    }
+
+    /// Where the last transfer has taken the instance that was at a position, while its volumes are there.
+    fn moved_home(&self, before: &Inherited<'_>, from: &Position) -> Option<Position> {
+        let node = self.moved_from(before.service?, from.index, &from.node)?;
+        Some(Position { node, ..*from }).filter(|home| before.held.contains(home))
     }
 
     /// Refuses to let narun choose among the copies that several nodes have under one index.
@@ -173,6 +228,12 @@ impl ClusterState {
             None => format!("deploy or restore `{name}` as it was, and then {movement}; {deletion}"),
             Some(_) if is_per_node(&before.spec) && !matches!(before.spec.placement, Placement::Named(_)) => {
                 format!("first name only `{from}` in `nodes`, and then {movement}; {deletion}")
+            }
+            Some(_) if before.held.contains(new) && !runs_once(&before.spec) && self.moved_home(before, new).is_none() => {
+                format!(
+                    "name `{from}` in `nodes` to leave them there; to return to those on `{to}`, first deploy with both \
+                     nodes in `nodes`; {movement}, and replaces those"
+                )
             }
             Some(_) if before.used.len() > 1 => format!("{movement}; {deletion}"),
             Some(_) => format!("name `{from}` in `nodes` to leave them there; {movement}; {deletion}"),
