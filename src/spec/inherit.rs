@@ -137,7 +137,7 @@ fn keep_places(
             "`{name}` keeps {was} instances, as set by `narun service scale`; set `replicas` to override"
         ));
     } else if is_scaled && is != was {
-        notes.push(format!("`{name}` was scaled to {was} instances by `narun service scale`; this deploy sets {is}"));
+        notes.push(format!("`{name}` was scaled to {was} by `narun service scale`; this deploy sets {is}"));
     }
     notes
 }

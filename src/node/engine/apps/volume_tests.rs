@@ -417,6 +417,27 @@ fn a_new_volume_names_the_data_that_an_earlier_deploy_has_dropped() {
 }
 
 #[test]
+fn dropped_data_is_named_only_where_it_fits_and_with_a_remedy_that_works() {
+    let mut hosts = Hosts::new();
+    hosts.up(&database("db", "", "data")).unwrap();
+    hosts.up("services: {db: {}}").unwrap();
+    assert!(!hosts.notes("services: {db: {volumes: [{name: logs, path: logs}]}}").contains("renamedFrom"));
+    let beside = hosts.notes("services: {db: {}, pg: {volumes: [{name: data, path: data}]}}");
+    assert!(beside.contains("`renamedFrom: db/data`") && !beside.contains("`renamedFrom: db`"), "{beside}");
+
+    hosts.up(&database("db", "", "orders")).unwrap();
+    let renamed = database("db", "", "orders, renamedFrom: data");
+    assert!(hosts.notes(&renamed).contains("`narun volume delete shop-db-0/orders`"));
+    hosts.up("services: {db: {}}").unwrap();
+    let (service, name) = (name("shop-db"), Some("orders".parse().unwrap()));
+    let which = WhichVolumes { service, index: Some(0), name, node: None, unused: false };
+    hosts.0[0].node.request(Request::DeleteVolumes { which, now: false }).unwrap();
+    hosts.run();
+    assert_eq!(hosts.up(&renamed).unwrap(), ["shop-db-0: shop-db-0/data"]);
+    assert!(!hosts.notes(&renamed).contains("renamedFrom"));
+}
+
+#[test]
 fn a_deploy_names_the_data_that_it_leaves_on_a_node_and_the_way_back_to_it() {
     let on = |nodes: &str| database("db", &format!("nodes: [{nodes}],"), "data");
     let (first, second, both) = (on("{name: n1}"), on("{name: n2}"), on("{name: n1}, {name: n2}"));

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{AppName, NodeKey, NodeName, ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_crdt::revision::{Rename, VolumeKey};
-use narun_spec::ServiceSpec;
 use narun_spec::app::compose::BOUND;
 use narun_spec::app::owner_name;
 use narun_spec::image_volumes::is_of_image;
+use narun_spec::{FormerName, ServiceSpec};
 
 use super::renames::{Renames, keys};
 use crate::ClusterState;
@@ -25,8 +25,8 @@ pub(crate) struct Comparison<'a> {
     app: Option<&'a AppName>,
     before: Declared,
     after: Declared,
-    /// The volumes in `after` that have `renamedFrom`.
-    asking: BTreeSet<VolumeKey>,
+    /// The volumes in `after` that have `renamedFrom`, with its value.
+    asking: BTreeMap<VolumeKey, FormerName>,
     /// The volumes in `before` that have nothing but what an image or an upload has filled them with.
     unwritten: BTreeSet<VolumeKey>,
     /// The paths at which the new specifications have shared files.
@@ -67,7 +67,7 @@ impl ClusterState {
         let mut renames = self.renames.clone();
         new.iter().for_each(|rename| renames.connect(rename));
         let volumes = specs.iter().flat_map(|(spec, origin)| keys(spec, *origin));
-        let asking = volumes.filter(|(_, volume)| volume.renamed_from.is_some()).map(|(key, _)| key).collect();
+        let asking = volumes.filter_map(|(key, volume)| Some((key, volume.renamed_from.clone()?))).collect();
         let places = specs.iter().map(|(it, _)| (it.name.clone(), it.named_nodes().cloned().collect())).collect();
         let is_unwritten = |spec: &ServiceSpec, (key, volume): &(VolumeKey, &narun_spec::Volume)| {
             (spec.binds_when_written(volume) || is_of_image(&key.name)) && !self.has_data(key)
@@ -285,7 +285,7 @@ impl Comparison<'_> {
         };
         let [from, to] = [old, new].map(|key| key.service.as_str().get(app.as_str().len() + 1..).unwrap_or_default());
         let is_owner = [old, new].iter().any(|key| Some(&key.service) == owner_name(app).as_ref());
-        match old.name == new.name && !is_owner && self.after.keys().all(|key| key.service != old.service) {
+        match old.name == new.name && !is_owner && !self.places.contains_key(&old.service) {
             true if self.before.keys().all(|key| key.service != new.service) => {
                 format!(
                     "add `renamedFrom: {from}` to the service `{to}`, or `renamedFrom: {from}/{}` to its volume",
@@ -311,39 +311,51 @@ impl Comparison<'_> {
         let renamed = renamed.filter_map(|key| {
             Some(format!("`{}` becomes `{key}`, with its data", self.other_name(key, &self.before)?))
         });
-        let in_vain = self.added(name).filter(|key| self.asking.contains(key) && !self.before.is_empty());
+        let in_vain = self.added(name).filter(|key| self.asking.contains_key(key) && !self.before.is_empty());
         let in_vain = in_vain.map(|key| format!("`{key}` starts empty: its `renamedFrom` names no volume"));
-        let unused = self.added(name).filter_map(|new| {
-            let old = self.dropped_earlier(cluster, new)?;
-            Some(format!("`{new}` starts without the data of `{old}`; to use it, {}", self.remedy(&old, new)))
-        });
+        let unused = self.after.keys().filter(is_own).filter_map(|key| self.unused_note(cluster, key));
         dropped.chain(self.unwritten_notes(name)).chain(added).chain(renamed).chain(in_vain).chain(unused).collect()
     }
 
-    /// A volume that an earlier deploy has dropped, and that an empty one seems to replace: it is of the same service,
-    /// or has the same name in another part.
-    fn dropped_earlier(&self, cluster: &ClusterState, new: &VolumeKey) -> Option<VolumeKey> {
-        // It returns to its own data, or replaces that of a deleted service, which has another note.
-        if cluster.reports.volumes_of(&new.service).any(|(_, held)| held.id.name == new.name) {
+    /// Names the data that an earlier deploy has dropped, if a volume seems to be meant for it.
+    fn unused_note(&self, cluster: &ClusterState, new: &VolumeKey) -> Option<String> {
+        if self.before.contains_key(new) {
+            let FormerName { service, volume } = self.asking.get(new)?;
+            let service = service.as_ref().unwrap_or(&new.service);
+            let old = self.unused(cluster, service).find(|old| old.name == *volume)?;
+            return Some(format!(
+                "`{new}` exists already, so `renamedFrom` does not give it the data of `{old}`; first deploy without \
+                 it, and run `narun volume delete {}`",
+                new.at(0)
+            ));
+        }
+        // Otherwise it returns to its own data, or replaces that of a deleted service, which has another note.
+        let is_first = cluster.reports.volumes_of(&new.service).all(|(_, held)| held.id.name != new.name);
+        if !is_first || !self.renames.others(new).is_empty() {
             return None;
         }
-        let parts = self.app.into_iter().flat_map(|app| cluster.apps.owned(app)).map(|(part, _)| part);
-        let held = parts.chain([&new.service]).flat_map(|service| cluster.reports.volumes_of(service));
-        let is_alike = |old: &VolumeKey| match old.service == new.service {
-            true => old.origin == new.origin && (is_of_image(&old.name) || !is_of_image(&new.name)),
-            false => {
-                old.name == new.name
-                    && !is_of_image(&old.name)
-                    && cluster.last_volumes(&old.service).is_some_and(|(origin, _)| origin == old.origin)
-            }
+        let history = || cluster.services.get(&new.service).into_iter().flat_map(|service| &service.history);
+        let has_path = |old: &VolumeKey| {
+            let last = history().flat_map(|rev| &rev.spec.volumes).find(|volume| volume.name == old.name);
+            old.origin == new.origin && last.is_some_and(|volume| self.after[new].contains(&volume.path))
         };
+        let parts = self.app.into_iter().flat_map(|app| cluster.apps.owned(app));
+        let of_parts = parts.flat_map(|(part, _)| self.unused(cluster, part));
+        let alike = of_parts.filter(|old| old.name == new.name && !is_of_image(&old.name));
+        let old = self.unused(cluster, &new.service).filter(has_path).chain(alike).next()?;
+        Some(format!("`{new}` starts without the data of `{old}`; to use it, {}", self.remedy(&old, new)))
+    }
+
+    /// The volumes of a service that have data, and that neither the current nor the new specifications declare.
+    fn unused<'a>(&'a self, cluster: &'a ClusterState, service: &'a ServiceName) -> impl Iterator<Item = VolumeKey> {
         let is_unused = |old: &VolumeKey| {
             let is_in = |volumes: &Declared| volumes.contains_key(old) || self.other_name(old, volumes).is_some();
-            let has_data =
-                cluster.has_data(old) || (!is_of_image(&old.name) && cluster.copies_of(old).next().is_some());
-            has_data && !is_in(&self.before) && !is_in(&self.after)
+            !is_in(&self.before)
+                && !is_in(&self.after)
+                && (cluster.has_data(old) || (!is_of_image(&old.name) && cluster.copies_of(old).next().is_some()))
+                && cluster.last_volumes(&old.service).is_some_and(|(origin, _)| origin == old.origin)
         };
-        held.map(|(_, held)| VolumeKey::of(&held.id)).find(|old| is_alike(old) && is_unused(old))
+        cluster.reports.volumes_of(service).map(|(_, held)| VolumeKey::of(&held.id)).filter(is_unused)
     }
 
     /// Names the unwritten volumes that a service drops or replaces. Their programs may have written since the last
