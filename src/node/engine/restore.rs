@@ -263,6 +263,7 @@ impl Engine {
             match table {
                 Table::Meta => {
                     self.reached_addresses.restore(key, row);
+                    self.cluster.instances.interrupted.restore(key, row);
                     self.components.leftovers.restore(key, row);
                     self.cluster.config.token_users.restore(key);
                 }

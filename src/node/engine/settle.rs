@@ -455,8 +455,7 @@ impl Engine {
             (&self.cluster.renames, &self.cluster.services, &self.cluster.config.data_dir);
         let held = |rev: &Rev| apps.hold_of(service, rev).or_else(|| pre_deploys.trouble(rev));
         let volumes = self.cluster.reports.volumes_on(&self.cluster.me);
-        // The assignments may not show yet that the wait has ended, and the volume would be created empty.
-        let unrenamed = service.filter(|it| self.cluster.has_deferred_rename(it)).map(|it| it.current.launch_hash);
+        let unrenamed = service.map(|it| self.cluster.unrenamed_here(it)).unwrap_or_default();
         let lingering = &self.cluster.lingering(name) | &self.cluster.last_ready(name);
         let starts_first = service.is_some_and(|service| self.cluster.starts_first_here(service));
         let working_ports = service.map(|service| self.cluster.working_ports(service)).unwrap_or_default();
@@ -468,6 +467,7 @@ impl Engine {
             assignments: self.cluster.assignments.get(name).unwrap_or(&empty),
             is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
+            unrenamed: &unrenamed,
             working_ports: &working_ports,
             starts_first,
             lease: self.cluster.lease_of(name),
@@ -476,9 +476,7 @@ impl Engine {
                 lease: self.cluster.lease_drain_time(name),
                 proxies: &self.components.proxies,
             },
-            is_executable: &|rev: &Rev, program: &Program<'_>| {
-                program.is_here(rev, resources) && held(rev).is_none() && unrenamed != Some(rev.launch_hash)
-            },
+            is_executable: &|rev: &Rev, program: &Program<'_>| program.is_here(rev, resources) && held(rev).is_none(),
             trouble: &|rev: &Rev, program: &Program<'_>| {
                 program.trouble(rev, resources).or_else(|| held(rev).map(ToString::to_string))
             },

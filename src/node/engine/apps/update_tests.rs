@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::InstanceId;
 use narun_core::plan::{Ended, ProcessEvent};
 use narun_core::refusal::RefusalCode;
@@ -12,7 +13,7 @@ use super::volume_tests::Hosts;
 use crate::effect::{Effect, Response};
 use crate::input::{Input, Request, WhichVolumes};
 use crate::solo_cluster::name;
-use crate::tests::exchange;
+use crate::tests::{BINARY, Node, connect, exchange};
 use crate::transfers::{Places, TransferRequest};
 use crate::view::VolumeState::{self, Deleting, Idle, Unused, Used};
 
@@ -25,6 +26,9 @@ const WAITS: &str = "preDeploy: [migrate],";
 
 /// A check that these nodes never pass.
 const FAILS: &str = "health: {tcp: {port: 80}}, rollback: never,";
+
+/// A check that these nodes never pass, with a rollback after 10 s.
+const CHECK: &str = "health: {tcp: {port: 80}, retries: 1},";
 
 impl Hosts {
     fn with(volumes: &str) -> Self {
@@ -43,6 +47,12 @@ impl Hosts {
     /// The states of all volumes, as the second node sees them.
     fn states(&self) -> Vec<VolumeState> {
         self.0[1].node.engine.view().volumes.iter().map(|volume| volume.state).collect()
+    }
+
+    /// Waits until an update of `db` with [`CHECK`] has had its time.
+    fn is_rolled_back(&mut self) -> bool {
+        (0..6).for_each(|_| drop(self.run()));
+        self.0[0].node.engine.view().service("db").unwrap().current.spec.health.is_none()
     }
 
     fn pids(&self) -> Vec<u32> {
@@ -173,7 +183,6 @@ fn no_move_prevents_the_rollback_of_an_update() {
 
 #[test]
 fn a_failed_update_is_rolled_back_although_its_instance_has_waited_for_a_rename() {
-    const CHECK: &str = "health: {tcp: {port: 80}, retries: 1},";
     let part = |fields, volume| format!("services: {{db: {{nodes: [{{name: n1}}], {fields} volumes: [{volume}]}}}}");
     for (service, volume) in [("db", X), ("db", RENAMED), ("shop-db", RENAMED)] {
         let mut hosts = Hosts::new();
@@ -186,6 +195,53 @@ fn a_failed_update_is_rolled_back_although_its_instance_has_waited_for_a_rename(
         assert_eq!(view.service(service).unwrap().current.spec.health, None, "{service} {volume}");
         assert_eq!(started.last(), Some(&format!("{service}-0: {service}-0/x")));
         assert_eq!(hosts.volumes(), [format!("{service}-0/x")]);
+    }
+}
+
+#[test]
+fn a_failed_update_is_rolled_back_although_its_node_was_stopped() {
+    let mut hosts = Hosts::with(X);
+    hosts.update(CHECK, X);
+    hosts.0[0].node.request(Request::DrainForShutdown).unwrap();
+    hosts.run();
+    assert_eq!(hosts.pids(), [0; 0]);
+    let [stopped, other] = &mut hosts.0;
+    stopped.node = Node::start(1, None, stopped.node.stored.clone(), stopped.node.now.mono.0);
+    stopped.node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+    connect(&mut stopped.node, &mut other.node);
+    assert!(hosts.is_rolled_back());
+    assert_eq!(hosts.pids().len(), 1);
+}
+
+#[test]
+fn a_failed_update_is_rolled_back_by_the_node_that_takes_over_its_instance() {
+    let mut hosts = Hosts::new();
+    for fields in ["", CHECK] {
+        hosts.0[0].node.deploy(&format!("{{name: db, {fields} tag: v1}}")).unwrap();
+        hosts.run();
+    }
+    let node = hosts.0[0].node.engine.view().instances[0].node.clone();
+    hosts.0[0].node.request(Request::DrainNode { node }).unwrap();
+    assert!(hosts.is_rolled_back());
+}
+
+#[test]
+fn a_rename_replaces_one_instance_at_a_time() {
+    for places in ["replicas: 3", "nodes: [{name: n1, replicas: 3}]", "nodes: [{name: n1}, {name: n2, replicas: 2}]"] {
+        let mut hosts = Hosts::new();
+        let deploy = |hosts: &mut Hosts, fields: &str, volume: &str| {
+            hosts.0[0].node.deploy(&format!("{{name: db, tag: v1, {places}, {fields} volumes: [{volume}]}}")).unwrap();
+            hosts.run()
+        };
+        let all = deploy(&mut hosts, "", X);
+        assert_eq!(deploy(&mut hosts, CHECK, RENAMED), all[..1], "{places}");
+        assert_eq!(hosts.0[0].node.engine.view().instances.iter().filter(|it| it.ready).count(), 2, "{places}");
+        assert!(hosts.is_rolled_back(), "{places}");
+        let mut started = deploy(&mut hosts, "", RENAMED);
+        started.extend(hosts.run());
+        started.sort();
+        assert_eq!((started, hosts.pids().len()), (all, 3), "{places}");
+        assert!(hosts.volumes().iter().all(|id| id.ends_with("/z")), "{places}");
     }
 }
 

@@ -5,6 +5,7 @@ mod container;
 pub(crate) mod drain;
 pub(crate) mod exec;
 mod inspections;
+mod interrupted;
 pub(crate) mod launch;
 mod older_keepers;
 mod order;
@@ -39,10 +40,11 @@ use crate::cluster::reports::Reports;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::failures::Process;
-use crate::services::placement::Assignment;
+use crate::services::placement::{Assignment, Withheld};
 use crate::services::{Rev, Service};
 use drain::DrainRules;
 use inspections::Inspections;
+use interrupted::{Interrupted, Update};
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
 use successors::{SuccessorState, Successors};
@@ -75,8 +77,7 @@ pub(crate) struct Instances {
     here: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
     /// With `order: start-first`, instances that keep running until their replacements are ready.
     outgoing: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
-    /// Instances that have stopped for a brief wait. Only they know what a failed update would return to.
-    waiting: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
+    pub(crate) interrupted: Interrupted,
     /// Replaced runs with ports, and until when they keep running. Clients may still have their addresses.
     leaving: BTreeMap<(InstanceId, Option<RunId>), Leaving>,
     /// The instance that each run belongs to.
@@ -106,6 +107,8 @@ pub(crate) struct SettleContext<'a> {
     pub(crate) assignments: &'a [Assignment],
     /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
     pub(crate) lingering: &'a BTreeSet<u32>,
+    /// Indices with a volume that still has a former name. The current revision would create it empty.
+    pub(crate) unrenamed: &'a BTreeSet<u32>,
     /// The ports that work on the instances that the current revision replaces.
     pub(crate) working_ports: &'a [Port],
     /// Whether a new run starts before the run that it replaces stops.
@@ -220,7 +223,10 @@ impl<'a> Asked<'a> {
             service,
             current,
             // Computed only if there is something to replace, because it scans every assignment.
-            replaceable: if some_outdated { replaceable(service, around) } else { 0 },
+            replaceable: match some_outdated {
+                true => replaceable(service, around.assignments, around.known, around.is_gone),
+                false => 0,
+            },
             starts_first: around.starts_first,
         }
     }
@@ -526,13 +532,15 @@ impl Instances {
         for (_, exited) in outgoing.extract_if(.., |_, one| one.is_idle()) {
             exited.run().map(|run| self.runs.remove(&run));
         }
-        let mut waiting = self.waiting.remove(name).unwrap_or_default();
+        let (mut interrupted, target) = (self.interrupted.of(name), service.map(|it| it.current.launch_hash));
+        interrupted.retain(|_, update| Some(update.target) == target);
         let asked = service.map(|service| Asked::of(service, &here, around));
         match &asked {
             Some(asked) => {
                 let new: Vec<u32> = assignments.keys().copied().filter(|index| !here.contains_key(index)).collect();
                 let begun = begin(&new, asked, name, around).into_iter();
-                here.extend(begun.map(|(index, one)| (index, one.resuming(waiting.get(&index)))));
+                let mut ran_before = |index| interrupted.remove(&index).map(|update| update.ran_before);
+                here.extend(begun.map(|(index, one)| (index, one.replacing(ran_before(index)))));
             }
             None => assignments.clear(),
         }
@@ -630,11 +638,14 @@ impl Instances {
                 }
             }
             if is_gone {
-                waiting.extend(here.remove_entry(&index));
+                let update = |target| Some((index, Update { target, ran_before: one.replaced_by(target)? }));
+                interrupted.extend(target.and_then(update));
+                here.remove(&index);
             }
         }
-        let waits = |index: u32| around.assignments.iter().any(|it| it.index == index && it.waits_on(&around.me));
-        waiting.retain(|index, _| waits(*index));
+        let may_return = |it: &Assignment| it.node.is_none_or(|node| node == around.me);
+        interrupted.retain(|index, _| around.assignments.iter().any(|it| it.index == *index && may_return(it)));
+        self.interrupted.set(name, interrupted, out);
         self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
         for one in here.values_mut().chain(outgoing.values_mut()) {
             if let Some((run, pid)) = one.ask_if_alive(around.now.mono) {
@@ -645,7 +656,7 @@ impl Instances {
         let runs = here.values().chain(outgoing.values()).filter(|_| is_inspected);
         self.inspections.settle(name, runs, around.now.mono, out);
         self.leaving.retain(|(id, _), leaving| id.service != *name || leaving.until > around.now.mono);
-        for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing), (&mut self.waiting, waiting)] {
+        for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing)] {
             if !settled.is_empty() {
                 table.insert(name.clone(), settled);
             }
@@ -778,7 +789,9 @@ impl Instances {
         rng: &mut ChaCha8Rng,
         out: &mut Out,
     ) -> Choice<'a> {
-        let Asked { current, .. } = asked;
+        let unrenamed =
+            around.unrenamed.contains(&id.index).then(|| Version { executable: false, ..asked.current.clone() });
+        let current = unrenamed.as_ref().unwrap_or(&asked.current);
         let (service, index, hash) = (&id.service, id.index, current.rev.launch_hash);
         let take_current = || Choice { version: current.clone(), desired: current.desired() };
         let runs = !one.is_idle();
@@ -1046,7 +1059,7 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Settle
         return Vec::new();
     }
     let reported: BTreeMap<u32, &InstanceReport> = by_index(around.known.report(name, &around.me));
-    let lost = lost(asked.service, around);
+    let (lost, unfinished) = (lost(asked.service, around), unfinished(asked.service, around));
     let new = |index: &u32| {
         let before = reported.get(index).copied();
         // An earlier revision that ran well can be started again if the current one cannot start.
@@ -1056,16 +1069,19 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Settle
             return Supervisor::new(target(before)).remembering(Some(before));
         }
         // This node has no data for a volume that the current revision has dropped.
-        let has_its_volumes = |one: &&InstanceReport| {
+        let has_its_volumes = |launch_hash| {
             let is_kept = |volume: &Volume| asked.service.current.spec.volumes.iter().any(|it| it.name == volume.name);
-            asked.satisfied_by(one.launch_hash).is_some_and(|rev| {
+            asked.satisfied_by(launch_hash).is_some_and(|rev| {
                 rev.spec.volumes.iter().all(is_kept)
                     && (!rev.spec.shares_volumes() || asked.service.current.spec.shares_volumes())
             })
         };
-        match lost.get(index).copied().filter(ran_well).filter(has_its_volumes) {
+        match lost.get(index).copied().filter(ran_well).filter(|one| has_its_volumes(one.launch_hash)) {
             Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),
-            _ => Supervisor::new(asked.current.desired().target).remembering(before),
+            _ => {
+                let elsewhere = unfinished.get(index).copied().flatten().filter(|it| has_its_volumes(it.launch_hash));
+                Supervisor::new(asked.current.desired().target).remembering(before).replacing(elsewhere)
+            }
         }
     };
     indices.iter().map(|index| (*index, new(index))).collect()
@@ -1077,6 +1093,18 @@ fn lost<'a>(service: &Service, around: &SettleContext<'a>) -> BTreeMap<u32, &'a 
     let reports = around.known.reports(&service.name).filter(|(node, _)| is_handed_over && (around.is_gone)(node));
     let running = reports.flat_map(|(_, report)| &report.instances).filter(|one| one.state() == State::Running);
     running.map(|one| (one.index, one)).collect()
+}
+
+/// For each instance that may move, what ran before its update. `None` once that has worked on any node.
+fn unfinished(service: &Service, around: &SettleContext<'_>) -> BTreeMap<u32, Option<Predecessor>> {
+    let may_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
+    let reported = around.known.reports(&service.name).filter(|_| may_move).flat_map(|(_, report)| &report.instances);
+    let mut found = BTreeMap::new();
+    for one in reported.filter(|one| one.launch_hash == service.current.launch_hash) {
+        let before = Predecessor::before(one).filter(|_| !one.has_worked());
+        found.entry(one.index).and_modify(|known| *known = before.and(*known)).or_insert(before);
+    }
+    found
 }
 
 fn by_index(report: Option<&Report>) -> BTreeMap<u32, &InstanceReport> {
@@ -1122,16 +1150,22 @@ fn has_turn(service: &Service, assignment: usize, wanted: (BlobHash, Given), aro
 /// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
 /// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
 /// waited for.
-fn replaceable(service: &Service, around: &SettleContext<'_>) -> usize {
+pub(crate) fn replaceable(
+    service: &Service,
+    assignments: &[Assignment],
+    known: &Reports,
+    is_gone: &dyn Fn(&NodeKey) -> bool,
+) -> usize {
     let mut reports: BTreeMap<NodeKey, BTreeMap<u32, &InstanceReport>> = BTreeMap::new();
     let is_settled = |assignment: &Assignment| {
-        let Some(node) = assignment.node.filter(|node| assignment.withheld.is_none() && !(around.is_gone)(node)) else {
+        let is_awaited = matches!(assignment.withheld, None | Some(Withheld::Unrenamed(_)));
+        let Some(node) = assignment.node.filter(|node| is_awaited && !is_gone(node)) else {
             return true;
         };
-        let of_node = reports.entry(node).or_insert_with(|| by_index(around.known.report(&service.name, &node)));
+        let of_node = reports.entry(node).or_insert_with(|| by_index(known.report(&service.name, &node)));
         of_node.get(&assignment.index).is_some_and(|one| one.ready && one.launch_hash == service.current.launch_hash)
     };
     let missing_max = service.current.spec.updates.max_unavailable as usize;
-    let unsettled = around.assignments.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
-    unsettled.map(|(assignment, _)| assignment).nth(missing_max - 1).unwrap_or(around.assignments.len())
+    let unsettled = assignments.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
+    unsettled.map(|(assignment, _)| assignment).nth(missing_max - 1).unwrap_or(assignments.len())
 }

@@ -80,10 +80,13 @@ pub struct Target {
 }
 
 /// A start that has worked on this node before the current one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
 pub struct Predecessor {
+    #[n(0)]
     pub launch_hash: BlobHash,
     /// The revision number. `None` if an older version reported the start.
+    #[n(1)]
     pub revision: Option<u32>,
 }
 
@@ -357,14 +360,18 @@ impl Supervisor {
         Self { exit, started_at, stop, slot, ran_before, ..Self::new(target) }
     }
 
-    /// Continues the update that an instance was part of when it stopped for a wait.
+    /// The start that an update of this instance to `launch_hash` replaces, until that update has worked.
+    pub fn replaced_by(&self, launch_hash: BlobHash) -> Option<Predecessor> {
+        match self.target.launch_hash == launch_hash {
+            true => self.ran_before.filter(|_| !self.was_ready),
+            false => self.successor(self.target).ran_before,
+        }
+    }
+
+    /// Continues an update that has replaced `ran_before`.
     #[must_use]
-    pub fn resuming(self, stopped: Option<&Self>) -> Self {
-        let ran_before = stopped.and_then(|stopped| match stopped.target.launch_hash == self.target.launch_hash {
-            true => stopped.ran_before.filter(|_| !stopped.was_ready),
-            false => stopped.successor(self.target).ran_before,
-        });
-        Self { ran_before: ran_before.or(self.ran_before), ..self }
+    pub fn replacing(self, ran_before: Option<Predecessor>) -> Self {
+        Self { ran_before: self.ran_before.or(ran_before), ..self }
     }
 
     /// Adopts an instance that was found running. `before` is this node's report of it from before the node restarted.

@@ -133,13 +133,6 @@ impl Assignment {
     pub fn is_of(&self, node: &NodeKey) -> bool {
         self.node == Some(*node) && self.withheld.is_none()
     }
-
-    /// Whether `node` runs this instance after a wait that narun ends by itself.
-    pub(crate) fn waits_on(&self, node: &NodeKey) -> bool {
-        use Withheld::{Predecessor, Snapshot, Transfer, Unconfirmed, Unrenamed};
-        self.node == Some(*node)
-            && matches!(self.withheld, Some(Transfer(_) | Unrenamed(_) | Snapshot | Unconfirmed | Predecessor))
-    }
 }
 
 /// What placement considers besides the reports of a service. All of it is empty while an older member exists.

@@ -192,10 +192,17 @@ impl ClusterState {
         unrenamed.rfind(|id| id.instance.service != service.name || !is_deferred())
     }
 
-    /// Whether an instance on this node could start, although one of its volumes still has a former name.
-    pub(crate) fn has_deferred_rename(&self, service: &Service) -> bool {
-        let mut mine = self.assignments.get(&service.name).into_iter().flatten().filter(|it| it.is_of(&self.me));
-        mine.any(|it| !self.unrenamed_on(service, it.index, &self.me).is_empty())
+    /// Whether an instance keeps running until its turn in the update, because only its own volumes are renamed.
+    pub(crate) fn renames_in_turn(&self, service: &Service, index: u32, node: &NodeKey) -> bool {
+        let mut reported = self.reports.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
+        reported.any(|one| one.index == index && one.pid.is_some() && one.launch_hash != service.current.launch_hash)
+            && self.unrenamed_on(service, index, node).iter().all(|id| id.instance.service == service.name)
+    }
+
+    /// The indices that have a volume under a former name on this node.
+    pub(crate) fn unrenamed_here(&self, service: &Service) -> BTreeSet<u32> {
+        let here = self.unrenamed(service).into_iter().filter(|(node, _)| **node == self.me);
+        here.map(|(_, held)| held.id.instance.index).collect()
     }
 
     /// Refuses to bring back a deleted service whose data another service has taken over.

@@ -604,8 +604,7 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
 #[test]
 fn an_update_knows_what_ran_before_a_wait_until_it_has_worked() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let resumed =
-        |stopped: &Supervisor, n| Supervisor::new(target(n)).resuming(Some(stopped)).report(0).revision_before;
+    let resumed = |stopped: &Supervisor, n| stopped.replaced_by(target(n).launch_hash).and_then(|it| it.revision);
     let mut one = running(2, &mut rng);
     one.settle(at(Mono(0) + READY_AFTER), Some(&desired(2)), &mut rng);
     assert_eq!((resumed(&one, 2), resumed(&one, 1)), (None, Some(2)));
