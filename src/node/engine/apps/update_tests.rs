@@ -236,6 +236,9 @@ fn a_rename_replaces_one_instance_at_a_time() {
         let all = deploy(&mut hosts, "", X);
         assert_eq!(deploy(&mut hosts, CHECK, RENAMED), all[..1], "{places}");
         assert_eq!(hosts.0[0].node.engine.view().instances.iter().filter(|it| it.ready).count(), 2, "{places}");
+        let (reports, db) = (&hosts.0[0].node.engine.cluster.reports, name("db"));
+        let is_delayed = reports.reports(&db).flat_map(|(_, it)| &it.instances).any(|it| it.pending.is_some());
+        assert!(!is_delayed, "the others wait only for their turn");
         assert!(hosts.is_rolled_back(), "{places}");
         let mut started = deploy(&mut hosts, "", RENAMED);
         started.extend(hosts.run());

@@ -814,11 +814,11 @@ impl Instances {
             let pending = PendingRevision { revision, cannot_start, reason, is_starting: false, launch_hash };
             successors.hold(service, index, hash, Some(pending));
         };
-        if !current.executable {
+        if !asked.current.executable {
             hold(&mut self.successors, current.program.is_none() || around.has_failed, current.trouble.clone());
             return keep();
         }
-        if runs && !has_turn {
+        if unrenamed.is_some() || (runs && !has_turn) {
             self.successors.forget(service, index);
             return keep();
         }
