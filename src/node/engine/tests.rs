@@ -204,10 +204,14 @@ impl Node {
     }
 
     pub(crate) fn deploy(&mut self, yaml: &str) -> Result<Response, effect::Refusal> {
-        self.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        self.deploy_binary(yaml, BINARY)
+    }
+
+    pub(crate) fn deploy_binary(&mut self, yaml: &str, hash: BlobHash) -> Result<Response, effect::Refusal> {
+        self.input(Input::Blob(BlobEvent::Stored(hash, 100)));
         let image = Image {
             platform: Platform::new("linux", "amd64"),
-            hash: BINARY,
+            hash,
             size: 100,
             file_name: "app".into(),
             release: None,

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use narun_blobs_core::event::BlobEvent;
-use narun_core::ids::InstanceId;
+use narun_core::ids::{BlobHash, InstanceId};
 use narun_core::plan::{Ended, ProcessEvent};
 use narun_core::refusal::RefusalCode;
 use narun_gossip_core::event::NetworkEvent;
 
 use super::tests::{request, up};
-use super::volume_tests::Hosts;
+use super::volume_tests::{Host, Hosts};
 use crate::effect::{Effect, Response};
 use crate::input::{Input, Request, WhichVolumes};
 use crate::solo_cluster::name;
@@ -29,6 +29,16 @@ const FAILS: &str = "health: {tcp: {port: 80}}, rollback: never,";
 
 /// A check that these nodes never pass, with a rollback after 10 s.
 const CHECK: &str = "health: {tcp: {port: 80}, retries: 1},";
+
+impl Host {
+    /// Lets the first instance fail, and waits until it may restart.
+    fn crash(&mut self) {
+        let run = self.node.engine.view().instances[0].run.unwrap();
+        let ended = Ended { code: Some(1), at: self.node.now.wall, ..Ended::default() };
+        self.node.input(Input::Process(ProcessEvent::Exited { run, ended }));
+        self.node.wait(Duration::from_secs(5));
+    }
+}
 
 impl Hosts {
     fn with(volumes: &str) -> Self {
@@ -249,6 +259,28 @@ fn a_rename_replaces_one_instance_at_a_time() {
 }
 
 #[test]
+fn a_rename_waits_for_the_binary_of_its_revision() {
+    let (mut hosts, binary) = (Hosts::with(X), BlobHash([8; 32]));
+    let spec = format!("{{name: db, tag: v2, nodes: [{{name: n1}}], volumes: [{RENAMED}]}}");
+    hosts.0[1].node.deploy_binary(&spec, binary).unwrap();
+    assert_eq!((hosts.run(), hosts.pids().len(), hosts.volumes()), (vec![], 1, vec!["db-0/x".to_owned()]));
+    hosts.0[0].crash();
+    assert_eq!((hosts.run(), hosts.pids().len()), (vec!["db-0: db-0/x".to_owned()], 1));
+    hosts.0[0].node.input(Input::Blob(BlobEvent::Stored(binary, 100)));
+    assert_eq!((hosts.run(), hosts.volumes()), (vec!["db-0: db-0/x".to_owned()], vec!["db-0/z".to_owned()]));
+    assert_eq!(hosts.0[1].node.engine.view().instances[0].revision, 2);
+}
+
+#[test]
+fn no_instance_stops_for_the_rename_of_a_revision_that_cannot_start() {
+    let mut hosts = Hosts::with(X);
+    let started = hosts.update("user: unknown,", RENAMED);
+    assert_eq!((started, hosts.pids().len(), hosts.volumes()), (vec![], 1, vec!["db-0/x".to_owned()]));
+    assert!(hosts.0[1].node.engine.view().instances[0].pending.as_ref().is_some_and(|it| it.cannot_start));
+    assert_eq!((hosts.update("", RENAMED), hosts.volumes()), (vec!["db-0: db-0/x".to_owned()], vec!["db-0/z".into()]));
+}
+
+#[test]
 fn a_rename_waits_for_pre_deploy() {
     let mut hosts = Hosts::with(X);
     assert_eq!(hosts.update(WAITS, RENAMED), [""; 0]);
@@ -277,15 +309,11 @@ fn an_instance_that_crashes_while_a_rename_waits_keeps_its_data() {
     for is_scanning in [false, true] {
         let mut hosts = Hosts::with(X);
         hosts.update(WAITS, RENAMED);
-        let node = &mut hosts.0[0].node;
         if is_scanning {
             // No volume is renamed during a scan.
-            node.engine.cluster.volumes.look();
+            hosts.0[0].node.engine.cluster.volumes.look();
         }
-        let run = node.engine.view().instances[0].run.unwrap();
-        let ended = Ended { code: Some(1), at: node.now.wall, ..Ended::default() };
-        node.input(Input::Process(ProcessEvent::Exited { run, ended }));
-        node.wait(Duration::from_secs(5));
+        hosts.0[0].crash();
         assert_eq!((hosts.run(), hosts.volumes().len()), (vec!["db-0: db-0/x".to_owned()], 1));
     }
 }

@@ -27,14 +27,21 @@ pub(super) struct Host {
 pub(super) struct Hosts(pub(super) [Host; 2]);
 
 impl Host {
-    /// Carries out the pending effects, and returns what has started with which content. No port is open.
+    /// Carries out the pending effects, and returns what has started with which content. No port is open, and no
+    /// user is called `unknown`.
     pub(super) fn obey(&mut self) -> Vec<String> {
         let mut started = Vec::new();
+        let failing = |effect: &Effect| match effect {
+            Effect::Probe(probe) => Some(probe.name),
+            Effect::Check(plan) if plan.confinement.user.as_deref() == Some("unknown") => Some(plan.run),
+            _ => None,
+        };
         loop {
-            for run in self.node.take(|it| if let Effect::Probe(probe) = it { Some(probe.name) } else { None }) {
+            for run in self.node.take(failing) {
                 self.node.input(Input::Process(ProcessEvent::Checked { run, error: Some("refused".to_owned()) }));
             }
-            let is_kept = |it: &Effect| matches!(it, Effect::ListVolumes | Effect::ChangeVolumes(_) | Effect::Probe(_));
+            let is_kept =
+                |it: &Effect| matches!(it, Effect::ListVolumes | Effect::ChangeVolumes(_)) || failing(it).is_some();
             for plan in self.node.obey_keeping(is_kept) {
                 for volume in &plan.volumes {
                     let content = self.disk.entry(volume.id.clone()).or_insert_with(|| volume.id.to_string());

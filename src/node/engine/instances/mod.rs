@@ -818,7 +818,7 @@ impl Instances {
             hold(&mut self.successors, current.program.is_none() || around.has_failed, current.trouble.clone());
             return keep();
         }
-        if unrenamed.is_some() || (runs && !has_turn) {
+        if runs && !has_turn {
             self.successors.forget(service, index);
             return keep();
         }
@@ -1150,7 +1150,7 @@ fn has_turn(service: &Service, assignment: usize, wanted: (BlobHash, Given), aro
 /// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
 /// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
 /// waited for.
-pub(crate) fn replaceable(
+fn replaceable(
     service: &Service,
     assignments: &[Assignment],
     known: &Reports,

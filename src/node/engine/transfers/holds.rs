@@ -9,8 +9,6 @@ use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
 use narun_spec::{Place, Placement, RunMode, ServiceSpec};
 
 use crate::ClusterState;
-use crate::cluster::Availability;
-use crate::instances::replaceable;
 use crate::services::Service;
 use crate::services::placement::{Assignment, Withheld};
 use crate::transfers::Transfers;
@@ -39,25 +37,15 @@ impl Transfers {
     /// Withholds the instances that must not run on their volumes for now.
     pub(crate) fn hold_for_volumes(&self, cluster: &ClusterState, name: &ServiceName, assignments: &mut [Assignment]) {
         let Some(service) = cluster.services.get(name).filter(|it| it.current.spec.uses_volumes()) else { return };
-        let mut renames = Vec::new();
-        for (at, Assignment { index, node, withheld, .. }) in assignments.iter_mut().enumerate() {
+        for Assignment { index, node, withheld, .. } in assignments {
             let Some(node) = node else { continue };
-            let mut hold = cluster.volume_hold(service, *index, node);
-            let is_in_turn = |hold: &mut Withheld| {
-                let is_own = matches!(hold, Withheld::Unrenamed(id) if id.instance.service == *name);
-                is_own && cluster.renames_in_turn(service, *index, node)
+            let is_in_turn = |hold: &Withheld| {
+                matches!(hold, Withheld::Unrenamed(_)) && cluster.renames_in_turn(service, *index, node)
             };
-            renames.extend(hold.take_if(is_in_turn).map(|hold| (at, hold)));
+            let hold = cluster.volume_hold(service, *index, node).filter(|hold| !is_in_turn(hold));
             let unconfirmed =
                 || self.lacks_start_permit(cluster, service, node).filter(|_| service.current.spec.has_volumes());
             *withheld = hold.or(withheld.take()).or_else(unconfirmed);
-        }
-        if !renames.is_empty() {
-            let is_gone = |node: &NodeKey| cluster.nodes.availability(cluster.now.mono, node) == Availability::Gone;
-            let last = replaceable(service, assignments, &cluster.reports, &is_gone);
-            for (at, hold) in renames.into_iter().filter(|(at, _)| *at <= last) {
-                assignments[at].withheld = Some(hold);
-            }
         }
     }
 }

@@ -192,10 +192,12 @@ impl ClusterState {
         unrenamed.rfind(|id| id.instance.service != service.name || !is_deferred())
     }
 
-    /// Whether an instance keeps running until its turn in the update, because only its own volumes are renamed.
+    /// Whether an instance is replaced as in any other update, because only its own volumes are renamed. It then stops
+    /// only in its turn, and after its node has checked the current revision.
     pub(crate) fn renames_in_turn(&self, service: &Service, index: u32, node: &NodeKey) -> bool {
         let mut reported = self.reports.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
-        reported.any(|one| one.index == index && one.pid.is_some() && one.launch_hash != service.current.launch_hash)
+        service.current.spec.has_volumes()
+            && reported.any(|one| one.index == index && one.launch_hash != service.current.launch_hash)
             && self.unrenamed_on(service, index, node).iter().all(|id| id.instance.service == service.name)
     }
 
