@@ -434,7 +434,7 @@ fn dropped_data_is_named_only_where_it_fits_and_with_a_remedy_that_works() {
 
     hosts.up(&database("db", "", "orders")).unwrap();
     let renamed = database("db", "", "orders, renamedFrom: data");
-    assert!(hosts.notes(&renamed).contains("`narun volume delete shop-db-0/orders`"));
+    assert!(hosts.notes(&renamed).contains("`narun volume delete shop-db/orders`"));
     hosts.up("services: {db: {}}").unwrap();
     let (service, name) = (name("shop-db"), Some("orders".parse().unwrap()));
     let which = WhichVolumes { service, index: Some(0), name, node: None, unused: false };

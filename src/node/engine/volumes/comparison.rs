@@ -325,8 +325,8 @@ impl Comparison<'_> {
             let old = self.unused(cluster, service).find(|old| old.name == *volume)?;
             return Some(format!(
                 "`{new}` exists already, so `renamedFrom` does not give it the data of `{old}`; first deploy without \
-                 it, and run `narun volume delete {}`",
-                new.at(0)
+                 the volume `{}`, and run `narun volume delete {new}`",
+                new.name
             ));
         }
         // Otherwise it returns to its own data, or replaces that of a deleted service, which has another note.

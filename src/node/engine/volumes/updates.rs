@@ -96,7 +96,7 @@ impl ClusterState {
         waiting.filter(|_| self.is_up(node)).map(refusal).map_or(Ok(()), Err)
     }
 
-    /// Refuses to take an instance from a node, if a rollback of its update would then lack a volume or not happen.
+    /// Refuses to take an instance from a node, if a rollback of its update would then lack a volume or might fail.
     pub(crate) fn check_leavable(&self, instance: &InstanceId, node: &NodeKey) -> Result<(), Refusal> {
         let dropped = self.reports.volumes_on(node).iter().filter(|held| {
             held.id.instance == *instance
@@ -107,7 +107,7 @@ impl ClusterState {
         let left = left.map(|(it, name)| unfinished_update(&it, &format!("and the volume `{name}` would stay behind")));
         let lost = || {
             let fallback = self.earlier_on(node, instance).find(Earlier::is_fallback)?;
-            Some(unfinished_update(&fallback, "and another node would not roll it back"))
+            Some(unfinished_update(&fallback, "and another node might not roll it back"))
         };
         left.or_else(lost).filter(|_| self.is_up(node)).map_or(Ok(()), Err)
     }
