@@ -4,6 +4,8 @@ mod checkout;
 mod container;
 pub(crate) mod drain;
 pub(crate) mod exec;
+mod health;
+mod initial;
 mod inspections;
 mod interrupted;
 pub(crate) mod launch;
@@ -17,6 +19,7 @@ pub(crate) mod successors;
 #[cfg(test)]
 mod supervision_tests;
 pub mod supervisor;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,22 +34,22 @@ use narun_core::ports::GivenPort;
 use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
 use narun_core::traffic::Port;
-use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
+use narun_crdt::roster::{InstanceReport, PendingRevision, Report};
 use narun_ledger_core::run::Fence;
-use narun_spec::{Health, HttpRequest, OnChange, Placement, Probe, Restart, Timing, Volume};
+use narun_spec::{Health, OnChange, Probe, Restart, Timing};
 
 use crate::EngineConfig;
 use crate::cluster::reports::Reports;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::failures::Process;
-use crate::services::placement::{Assignment, Withheld};
+use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use drain::DrainRules;
 use inspections::Inspections;
 use interrupted::{Interrupted, Update};
 use launch::{Program, Start, program_for, stop_of};
-use refreshes::{Given, Refreshes};
+use refreshes::Refreshes;
 use successors::{SuccessorState, Successors};
 use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 
@@ -224,7 +227,7 @@ impl<'a> Asked<'a> {
             current,
             // Computed only if there is something to replace, because it scans every assignment.
             replaceable: match some_outdated {
-                true => replaceable(service, around.assignments, around.known, around.is_gone),
+                true => turns::replaceable(service, around.assignments, around.known, around.is_gone),
                 false => 0,
             },
             starts_first: around.starts_first,
@@ -538,7 +541,7 @@ impl Instances {
         match &asked {
             Some(asked) => {
                 let new: Vec<u32> = assignments.keys().copied().filter(|index| !here.contains_key(index)).collect();
-                let begun = begin(&new, asked, name, around).into_iter();
+                let begun = initial::begin(&new, asked, name, around).into_iter();
                 let mut ran_before = |index| interrupted.remove(&index).map(|update| update.ran_before);
                 here.extend(begun.map(|(index, one)| (index, one.replacing(ran_before(index)))));
             }
@@ -616,7 +619,7 @@ impl Instances {
                 Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
                 Some(Act::Probe(name)) => {
                     let choice = choice.expect("only what is wanted is probed");
-                    if let Some(probe) = probe(&choice.version, &id, one, name, around) {
+                    if let Some(probe) = health::probe(&choice.version, &id, one, name, around) {
                         let Version { rev, awaited, .. } = &choice.version;
                         // A health check tries `::1` too, but a proxy does not.
                         let is_covered = |port: &PortProbe| {
@@ -748,7 +751,7 @@ impl Instances {
         let Some(given) = refreshes::given(&plan) else { return };
         let launch_hash = version.rev.launch_hash;
         if !self.refreshes.is_due(around.now.mono, &run, given)
-            || !has_turn(asked.service, assignment, (launch_hash, given), around)
+            || !turns::has_turn(asked.service, assignment, (launch_hash, given), around)
         {
             return;
         }
@@ -960,72 +963,6 @@ fn is_exit_counted(report: &InstanceReport, kept: &Kept) -> bool {
     reported == ended || report.run != Some(kept.plan.run) && ended.at <= reported.at
 }
 
-/// Builds an instance's health probe.
-fn probe(
-    version: &Version<'_>,
-    id: &InstanceId,
-    one: &Supervisor,
-    name: RunId,
-    around: &SettleContext<'_>,
-) -> Option<Effect> {
-    let checked = version.rev.checked_spec();
-    let Some(Health { probe, timing }) = &checked.health else {
-        return drain::startup_probe(&version.rev.spec, version.awaited.first()?, one, name).map(Effect::Probe);
-    };
-    let within = Duration::from_secs(timing.timeout_seconds);
-    let at = |port: u16, path: Option<&String>, request: &HttpRequest| {
-        let port = if port == 0 { one.ports().first()?.inner()? } else { port };
-        let (address, headers) = (request.address, request.all_headers());
-        let has_host = headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host"));
-        let other_host = checked.route_host().filter(|_| !has_host);
-        let (pid, path) = (one.pid()?, path.cloned());
-        Some(Effect::Probe(PortProbe {
-            name,
-            pid,
-            address,
-            port,
-            path,
-            headers,
-            other_host,
-            accepts_any_port: false,
-            within,
-        }))
-    };
-    match probe {
-        Probe::Http { port, path, request } => at(*port, Some(path), request),
-        Probe::Tcp { port } => at(*port, None, &HttpRequest::default()),
-        Probe::Exec { command } => {
-            let within_ms = timing.timeout_seconds.saturating_mul(1_000);
-            let probe = plan::Probe {
-                run: one.run()?,
-                command: command.clone(),
-                within_ms,
-                pid: None,
-                silent_max_ms: None,
-                is_logged: false,
-                is_handed: false,
-            };
-            let start = version.start(id, name, version.program?, None);
-            let start = Start { secrets: (around.secrets)(version.rev), ..start };
-            Some(Effect::Check(Box::new(start.probe(around.config, probe, one.ports().to_vec()))))
-        }
-        Probe::Notify { watchdog_seconds } => {
-            let silent_max_ms = Some(watchdog_seconds.saturating_mul(1_000)).filter(|silent| *silent > 0);
-            let probe = plan::Probe {
-                run: one.run()?,
-                command: Vec::new(),
-                within_ms: 0,
-                pid: None,
-                silent_max_ms,
-                is_logged: false,
-                is_handed: false,
-            };
-            let start = version.start(id, name, version.program?, None);
-            Some(Effect::Check(Box::new(start.probe(around.config, probe, Vec::new()))))
-        }
-    }
-}
-
 /// The desired state that leaves a running instance alone and never restarts it.
 fn as_it_is(one: &Supervisor) -> Desired {
     Desired {
@@ -1052,61 +989,6 @@ fn satisfied_by(service: &Service, launch_hash: BlobHash) -> Option<&Rev> {
     all.into_iter().find(|rev| rev.launch_hash == launch_hash)
 }
 
-/// Creates supervisors for instances that this node does not track yet. Exits from before a node restart are
-/// remembered, although nothing is running.
-fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &SettleContext<'_>) -> Vec<(u32, Supervisor)> {
-    if indices.is_empty() {
-        return Vec::new();
-    }
-    let reported: BTreeMap<u32, &InstanceReport> = by_index(around.known.report(name, &around.me));
-    let (lost, unfinished) = (lost(asked.service, around), unfinished(asked.service, around));
-    let new = |index: &u32| {
-        let before = reported.get(index).copied();
-        // An earlier revision that ran well can be started again if the current one cannot start.
-        let ran_well = |one: &&InstanceReport| one.has_worked() && asked.satisfied_by(one.launch_hash).is_some();
-        let target = |one: &InstanceReport| Target { launch_hash: one.launch_hash, revision: one.revision };
-        if let Some(before) = before.filter(ran_well) {
-            return Supervisor::new(target(before)).remembering(Some(before));
-        }
-        // This node has no data for a volume that the current revision has dropped.
-        let has_its_volumes = |launch_hash| {
-            let is_kept = |volume: &Volume| asked.service.current.spec.volumes.iter().any(|it| it.name == volume.name);
-            asked.satisfied_by(launch_hash).is_some_and(|rev| {
-                rev.spec.volumes.iter().all(is_kept)
-                    && (!rev.spec.shares_volumes() || asked.service.current.spec.shares_volumes())
-            })
-        };
-        match lost.get(index).copied().filter(ran_well).filter(|one| has_its_volumes(one.launch_hash)) {
-            Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),
-            _ => {
-                let elsewhere = unfinished.get(index).copied().flatten().filter(|it| has_its_volumes(it.launch_hash));
-                Supervisor::new(asked.current.desired().target).remembering(before).replacing(elsewhere)
-            }
-        }
-    };
-    indices.iter().map(|index| (*index, new(index))).collect()
-}
-
-/// The instances that lost nodes last reported as running, for a service whose instances fail over.
-fn lost<'a>(service: &Service, around: &SettleContext<'a>) -> BTreeMap<u32, &'a InstanceReport> {
-    let is_handed_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
-    let reports = around.known.reports(&service.name).filter(|(node, _)| is_handed_over && (around.is_gone)(node));
-    let running = reports.flat_map(|(_, report)| &report.instances).filter(|one| one.state() == State::Running);
-    running.map(|one| (one.index, one)).collect()
-}
-
-/// For each instance that may move, what ran before its update. `None` once that has worked on any node.
-fn unfinished(service: &Service, around: &SettleContext<'_>) -> BTreeMap<u32, Option<Predecessor>> {
-    let may_move = matches!(service.current.spec.placement, Placement::Cluster { .. });
-    let reported = around.known.reports(&service.name).filter(|_| may_move).flat_map(|(_, report)| &report.instances);
-    let mut found = BTreeMap::new();
-    for one in reported.filter(|one| one.launch_hash == service.current.launch_hash) {
-        let before = Predecessor::before(one).filter(|_| !one.has_worked());
-        found.entry(one.index).and_modify(|known| *known = before.and(*known)).or_insert(before);
-    }
-    found
-}
-
 fn by_index(report: Option<&Report>) -> BTreeMap<u32, &InstanceReport> {
     report.into_iter().flat_map(|report| &report.instances).map(|one| (one.index, one)).collect()
 }
@@ -1130,42 +1012,4 @@ pub(crate) enum Concerns {
     /// The service needs settling only at the given time.
     Later(ServiceName, Mono),
     Nobody,
-}
-
-/// Instances get new files one at a time, each after all earlier instances with the same launch hash. Lost nodes are
-/// not waited for.
-fn has_turn(service: &Service, assignment: usize, wanted: (BlobHash, Given), around: &SettleContext<'_>) -> bool {
-    let (launch_hash, given) = wanted;
-    let has_it = |assignment: &Assignment| {
-        let Some(node) = assignment.node.filter(|node| assignment.withheld.is_none() && !(around.is_gone)(node)) else {
-            return true;
-        };
-        let report = around.known.report(&service.name, &node);
-        let one = report.and_then(|report| report.instances.iter().find(|one| one.index == assignment.index));
-        one.is_none_or(|one| one.pid.is_none() || one.launch_hash != launch_hash || one.given == Some(given))
-    };
-    around.assignments.iter().take(assignment).all(has_it)
-}
-
-/// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
-/// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
-/// waited for.
-fn replaceable(
-    service: &Service,
-    assignments: &[Assignment],
-    known: &Reports,
-    is_gone: &dyn Fn(&NodeKey) -> bool,
-) -> usize {
-    let mut reports: BTreeMap<NodeKey, BTreeMap<u32, &InstanceReport>> = BTreeMap::new();
-    let is_settled = |assignment: &Assignment| {
-        let is_awaited = matches!(assignment.withheld, None | Some(Withheld::Unrenamed(_)));
-        let Some(node) = assignment.node.filter(|node| is_awaited && !is_gone(node)) else {
-            return true;
-        };
-        let of_node = reports.entry(node).or_insert_with(|| by_index(known.report(&service.name, &node)));
-        of_node.get(&assignment.index).is_some_and(|one| one.ready && one.launch_hash == service.current.launch_hash)
-    };
-    let missing_max = service.current.spec.updates.max_unavailable as usize;
-    let unsettled = assignments.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
-    unsettled.map(|(assignment, _)| assignment).nth(missing_max - 1).unwrap_or(assignments.len())
 }
