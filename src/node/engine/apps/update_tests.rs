@@ -6,6 +6,8 @@ use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{BlobHash, InstanceId};
 use narun_core::plan::{Ended, ProcessEvent};
 use narun_core::refusal::RefusalCode;
+use narun_crdt::snapshot::SnapshotId;
+use narun_crdt::transfer::{Kind, Source, Stage, Transfer};
 use narun_gossip_core::event::NetworkEvent;
 
 use super::tests::{request, up};
@@ -23,6 +25,9 @@ const RENAMED: &str = "{name: z, path: x, renamedFrom: x}";
 
 /// These nodes have no ledger, so the command never runs.
 const WAITS: &str = "preDeploy: [migrate],";
+
+/// A revision with this field fails the check before its start.
+const CANNOT_START: &str = "user: unknown,";
 
 /// A check that these nodes never pass.
 const FAILS: &str = "health: {tcp: {port: 80}}, rollback: never,";
@@ -170,15 +175,57 @@ fn an_immediate_deletion_can_be_withdrawn_while_the_volume_is_in_use() {
 
 #[test]
 fn no_transfer_stops_an_instance_whose_successor_cannot_start() {
+    for fields in [WAITS, CANNOT_START] {
+        let mut hosts = Hosts::with(X);
+        assert_eq!(hosts.move_refusal("db"), None);
+        hosts.update(fields, X);
+        assert_eq!(hosts.move_refusal("db"), Some(RefusalCode::Conflict), "{fields}");
+        let restore = TransferRequest::Restore { places: first_of("db"), volume: None, snapshot: None, dry_run: true };
+        assert_eq!(hosts.transfer_refusal(restore), Some(RefusalCode::Conflict), "{fields}");
+        hosts.0[0].node.request(Request::Stop { service: name("db") }).unwrap();
+        hosts.run();
+        assert_eq!(hosts.move_refusal("db"), None, "{fields}");
+    }
+}
+
+#[test]
+fn no_transfer_stops_an_instance_that_waits_for_its_turn() {
+    let mut hosts = Hosts::new();
+    for fields in ["", CANNOT_START] {
+        hosts.0[0].node.deploy(&format!("{{name: db, tag: v1, replicas: 2, {fields} volumes: [{X}]}}")).unwrap();
+        hosts.run();
+    }
+    let places = Places { instance: InstanceId { service: name("db"), index: 1 }, ..first_of("db") };
+    assert_eq!(hosts.transfer_refusal(TransferRequest::Move { places, dry_run: true }), Some(RefusalCode::Conflict));
+}
+
+#[test]
+fn a_restore_replaces_a_volume_that_still_has_its_former_name() {
     let mut hosts = Hosts::with(X);
-    assert_eq!(hosts.move_refusal("db"), None);
-    hosts.update(WAITS, X);
-    assert_eq!(hosts.move_refusal("db"), Some(RefusalCode::Conflict));
-    let restore = TransferRequest::Restore { places: first_of("db"), volume: None, snapshot: None, dry_run: true };
-    assert_eq!(hosts.transfer_refusal(restore), Some(RefusalCode::Conflict));
-    hosts.0[0].node.request(Request::Stop { service: name("db") }).unwrap();
-    hosts.run();
-    assert_eq!(hosts.move_refusal("db"), None);
+    hosts.update(CANNOT_START, RENAMED);
+    let (cluster, id) = (&hosts.0[0].node.engine.cluster, SnapshotId(Default::default()));
+    let source = Source { volume: "z".parse().unwrap(), snapshot: id, taken_from: "x".parse().unwrap() };
+    let restore = Transfer {
+        generation: 1,
+        id,
+        stage: Stage::Loading,
+        kind: Kind::Restore,
+        origin: 0,
+        from: Some(cluster.me),
+        from_name: None,
+        to: cluster.me,
+        started: cluster.now.wall,
+        sources: vec![source],
+        boot: 0,
+        displaced: Vec::new(),
+        reason: None,
+        lost: Vec::new(),
+        unreadable: Vec::new(),
+        data_at: None,
+        may_return: false,
+    };
+    let displaced = cluster.displaced_by(&first_of("db").instance, &restore);
+    assert_eq!(displaced.iter().map(|held| held.id.to_string()).collect::<Vec<_>>(), ["db-0/x"]);
 }
 
 #[test]
@@ -274,10 +321,19 @@ fn a_rename_waits_for_the_binary_of_its_revision() {
 #[test]
 fn no_instance_stops_for_the_rename_of_a_revision_that_cannot_start() {
     let mut hosts = Hosts::with(X);
-    let started = hosts.update("user: unknown,", RENAMED);
+    let started = hosts.update(CANNOT_START, RENAMED);
     assert_eq!((started, hosts.pids().len(), hosts.volumes()), (vec![], 1, vec!["db-0/x".to_owned()]));
     assert!(hosts.0[1].node.engine.view().instances[0].pending.as_ref().is_some_and(|it| it.cannot_start));
     assert_eq!((hosts.update("", RENAMED), hosts.volumes()), (vec!["db-0: db-0/x".to_owned()], vec!["db-0/z".into()]));
+}
+
+#[test]
+fn the_rollback_of_a_rename_that_never_started_stops_nothing() {
+    let mut hosts = Hosts::with(X);
+    hosts.update(CANNOT_START, RENAMED);
+    hosts.0[0].crash();
+    assert_eq!((hosts.run().len(), hosts.volumes()), (1, vec!["db-0/x".to_owned()]));
+    assert_eq!((hosts.update("", X), hosts.pids().len()), (vec![], 1));
 }
 
 #[test]

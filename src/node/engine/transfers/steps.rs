@@ -176,16 +176,8 @@ impl Transfers {
                 let loading = Transfer { sources, boot: cluster.boot, ..next(Stage::Loading) };
                 self.has_taken(cluster, instance, &loading, last, out)?.then_some(loading)
             }
-            Stage::Loading if is_destination => {
-                (self.has_staged(cluster, instance, open, out)? && is_idle).then(|| {
-                    let mut displaced = cluster.held_on(&cluster.me, instance, open.origin);
-                    displaced.retain(|held| {
-                        ids(instance, open).any(|id| id == held.id)
-                            || (!is_source && cluster.is_outdated_by_source(held, open))
-                    });
-                    Transfer { displaced, ..next(Stage::Loaded) }
-                })
-            }
+            Stage::Loading if is_destination => (self.has_staged(cluster, instance, open, out)? && is_idle)
+                .then(|| Transfer { displaced: cluster.displaced_by(instance, open), ..next(Stage::Loaded) }),
             Stage::Loaded if open.kind == Kind::Move && is_source => match open.boot == cluster.boot {
                 true => Some(next(Stage::Switched)),
                 // The instance may have run since the snapshot, after a failure that was not stored.
@@ -356,7 +348,13 @@ impl ClusterState {
             return Err(TransferFailure(format!("`{}` is down", self.shown(lost))));
         }
         let mut unrenamed = self.unrenamed_on(service, instance.index, &self.me).into_iter();
-        if open.kind == Kind::Move && unrenamed.any(|id| id.instance != *instance) {
+        // A restore would leave that volume beside its own. One that has lost its data can only be restored.
+        let is_in_the_way = |id: &VolumeId| match open.kind {
+            Kind::Move => true,
+            Kind::Restore => open.to == self.me && !self.reports.is_missing(&self.me, id),
+            Kind::Failover => false,
+        };
+        if unrenamed.any(|id| id.instance != *instance && is_in_the_way(id)) {
             return Err(TransferFailure("a volume of another part was renamed to one of its own".to_owned()));
         }
         let is_held = || self.holders_of(service, instance.index).contains(&self.me);
@@ -390,6 +388,16 @@ impl ClusterState {
     /// Whether a node is known to be down, or is not a member.
     pub(crate) fn is_lost(&self, node: &NodeKey) -> bool {
         self.is_gone(node) || self.nodes.status(node).0 == NodeStatus::Down
+    }
+
+    /// The volumes that a transfer to this node replaces, under any of their names.
+    pub(crate) fn displaced_by(&self, instance: &InstanceId, transfer: &Transfer) -> Vec<HeldVolume> {
+        let mut displaced = self.held_on(&self.me, instance, transfer.origin);
+        displaced.retain(|held| {
+            ids(instance, transfer).any(|id| self.is_same_volume(&id, &held.id))
+                || (transfer.from != Some(self.me) && self.is_outdated_by_source(held, transfer))
+        });
+        displaced
     }
 
     /// Whether a transfer's source has a copy of a volume that is in use or later. Otherwise the copy on the

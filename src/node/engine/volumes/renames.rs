@@ -242,7 +242,10 @@ impl ClusterState {
         let due = self.reports.volumes_on(&self.me).iter().filter_map(|held| {
             let new = self.due_name(&held.id)?;
             let is_there = self.is_current_copy(&self.me, held) && !self.reports.is_missing(&self.me, &held.id);
-            (is_there && is_free(&held.id) && is_free(&new)).then(|| (new, held.id.clone()))
+            // The earlier revision restarts on the former name, so that a rollback has nothing to stop.
+            let service = self.services.get(&new.instance.service)?;
+            let is_early = self.renames_in_turn(service, new.instance.index, &self.me);
+            (is_there && !is_early && is_free(&held.id) && is_free(&new)).then(|| (new, held.id.clone()))
         });
         let due: BTreeMap<VolumeId, VolumeId> = due.collect();
         due.into_iter().map(|(new, id)| (id, VolumeChange::Rename(new))).collect()

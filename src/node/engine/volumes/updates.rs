@@ -89,10 +89,14 @@ impl ClusterState {
         self.earlier_with(node, id).any(|it| it.has_process)
     }
 
-    /// Refuses to stop an instance on a node for a transfer, if its current revision could not start afterwards.
+    /// Refuses to stop an instance on a node for a transfer, if its current revision might not start afterwards.
     pub(crate) fn check_restartable(&self, instance: &InstanceId, node: &NodeKey) -> Result<(), Refusal> {
-        let waiting = self.earlier_on(node, instance).find(|it| it.has_process && self.is_waiting(it.service));
-        let refusal = |it| unfinished_update(&it, "and its current revision could not start in its place");
+        let is_unchecked = |Earlier { service, report, .. }: &Earlier<'_>| {
+            report.launch_hash != service.current.launch_hash && (report.pid.is_some() || report.pending.is_some())
+        };
+        let mut earlier = self.earlier_on(node, instance);
+        let waiting = earlier.find(|it| is_unchecked(it) || (it.has_process && self.is_waiting(it.service)));
+        let refusal = |it| unfinished_update(&it, "and its current revision might not start in its place");
         waiting.filter(|_| self.is_up(node)).map(refusal).map_or(Ok(()), Err)
     }
 
