@@ -324,8 +324,8 @@ impl Comparison<'_> {
             let service = service.as_ref().unwrap_or(&new.service);
             let old = self.unused(cluster, service).find(|old| old.name == *volume)?;
             return Some(format!(
-                "`{new}` exists already, so `renamedFrom` does not give it the data of `{old}`; first deploy without \
-                 the volume `{}`, and run `narun volume delete {new}`",
+                "`{new}` exists already, so `renamedFrom` does not give it the data of `{old}`; to use that \
+                 data, deploy without the volume `{}`, run `narun volume delete {new}`, and repeat this deploy",
                 new.name
             ));
         }
@@ -343,7 +343,10 @@ impl Comparison<'_> {
         let of_parts = parts.flat_map(|(part, _)| self.unused(cluster, part));
         let alike = of_parts.filter(|old| old.name == new.name && !is_of_image(&old.name));
         let old = self.unused(cluster, &new.service).filter(has_path).chain(alike).next()?;
-        Some(format!("`{new}` starts without the data of `{old}`; to use it, {}", self.remedy(&old, new)))
+        Some(format!(
+            "`{new}` starts without the data of `{old}`; only the deploy that adds it can take that data: {}",
+            self.remedy(&old, new)
+        ))
     }
 
     /// The volumes of a service that have data, and that neither the current nor the new specifications declare.
