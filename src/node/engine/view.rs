@@ -318,7 +318,7 @@ pub struct RevisionView {
     pub like: Option<u32>,
     /// The revision that recreated the service after a deletion, or 0.
     pub origin: u32,
-    /// The indices of the new or moving instances for which the revision names nodes.
+    /// The indices for which the revision names nodes: those that are new, move, or have volumes.
     pub placed: Vec<u32>,
     pub status: RevisionStatus,
     /// Equal for revisions that the same instances satisfy.

@@ -337,6 +337,31 @@ fn the_rollback_of_a_rename_that_never_started_stops_nothing() {
 }
 
 #[test]
+fn a_node_that_hears_of_an_update_before_its_instances_creates_no_volume() {
+    let mut hosts = Hosts::new();
+    hosts.0[0].node.deploy("{name: web, tag: v1, nodes: [{name: n1}, {name: n2}]}").unwrap();
+    hosts.run();
+    let [first, second] = &mut hosts.0;
+    let keys = [&*second, &*first].map(|host| host.node.engine.cluster.me);
+    for (host, other) in [&mut *first, &mut *second].into_iter().zip(keys) {
+        host.node.input(Input::Network(NetworkEvent::Broken(other)));
+        host.node.wait(Duration::from_secs(100));
+    }
+    for tag in ["v1", "v2"] {
+        first.node.deploy(&format!("{{name: db, tag: {tag}, replicas: 4, volumes: [{X}]}}")).unwrap();
+        for _ in 0..30 {
+            first.obey();
+            first.node.wait(Duration::from_secs(1));
+        }
+    }
+    assert_eq!(first.disk.len(), 4);
+    [&mut *first, &mut *second].into_iter().for_each(|host| host.node.effects.clear());
+    connect(&mut first.node, &mut second.node);
+    hosts.run();
+    assert_eq!(hosts.0[1].disk.len(), 0);
+}
+
+#[test]
 fn a_rename_waits_for_pre_deploy() {
     let mut hosts = Hosts::with(X);
     assert_eq!(hosts.update(WAITS, RENAMED), [""; 0]);

@@ -20,7 +20,8 @@ use crate::ClusterState;
 pub(super) struct Plan {
     /// The node of each index, before any new move.
     nodes: BTreeMap<u32, NodeKey>,
-    /// The indices that no node reports, or only without the volumes that will bind them.
+    /// The indices that no node reports. With volumes, these are all indices: a node that gets the revision before the
+    /// reports would otherwise place them anew, on empty volumes.
     unclaimed: BTreeSet<u32>,
     /// The moves of earlier revisions that are still in progress, with the nodes that the indices leave.
     leaving: BTreeMap<u32, NodeKey>,
@@ -34,7 +35,7 @@ impl Plan {
         moved.filter(|(_, from, to)| from != to)
     }
 
-    /// What the revision must store. An index that stays with the node that reports it needs no entry.
+    /// What the revision must store. An index without volumes that stays with its node needs no entry.
     pub(super) fn places(&self) -> Option<Places> {
         let is_moving = |(index, from): &(u32, NodeKey)| self.nodes.get(index).is_some_and(|to| to != from);
         let mut from: BTreeMap<u32, NodeKey> = self.leaving.clone().into_iter().filter(is_moving).collect();
@@ -111,7 +112,7 @@ impl ClusterState {
         room.place_all(&layout.counts, memory, 1);
         let Layout { assignments, open, spread, .. } = layout.complete(name, room, memory, Room::emptiest);
         let nodes: BTreeMap<u32, NodeKey> = assignments.iter().filter_map(|one| Some((one.index, one.node?))).collect();
-        let claims = self.claims(name).filter(|(node, one)| !self.gets_first_volumes(next, node, one));
+        let claims = self.claims(name).filter(|_| !next.current.spec.has_binding_volumes());
         let claimed: BTreeSet<u32> = claims.map(|(_, one)| one.index).collect();
         let unclaimed = nodes.keys().copied().filter(|index| !claimed.contains(index)).collect();
         let is_movable = |(node, one): &(&NodeKey, &InstanceReport)| {

@@ -37,13 +37,6 @@ impl ClusterState {
         history.filter(|rev| rev.spec.has_binding_volumes() && rev.revision.origin == service.current.revision.origin)
     }
 
-    /// Whether `node` may be about to create volumes for an instance, although its report does not show that yet.
-    pub(crate) fn gets_first_volumes(&self, next: &Service, node: &NodeKey, instance: &InstanceReport) -> bool {
-        next.current.spec.has_binding_volumes()
-            && self.nodes.availability(self.now.mono, node) == Availability::Good
-            && !self.has_volumes_in(next, instance)
-    }
-
     /// Whether an instance's revision has one of the volumes that bind the service now.
     fn has_volumes_in(&self, service: &Service, instance: &InstanceReport) -> bool {
         let revisions = self.revisions_with_volumes(service).filter(|rev| rev.revision.number == instance.revision);
