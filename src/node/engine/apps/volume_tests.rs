@@ -7,10 +7,13 @@ use narun_blobs_core::event::BlobEvent;
 use narun_core::ids::{NodeName, VolumeId};
 use narun_core::plan::ProcessEvent;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::roster::HeldVolume;
+use narun_gossip_core::event::NetworkEvent;
 
 use super::Up;
 use super::tests::{request, roll_back, up};
 use crate::effect::{Effect, Response, VolumeChange};
+use crate::impact::{Fate, Operation};
 use crate::input::{Departing, FilesEvent, Input, Request, WhichVolumes};
 use crate::solo_cluster::{SoloCluster, name};
 use crate::tests::{BINARY, Node, exchange, two_nodes};
@@ -572,4 +575,51 @@ fn of_two_copies_the_one_that_the_instance_does_not_use_is_named_for_deletion() 
         let split = problems.iter().find(|it| it.code == ProblemCode::VolumeSplit).unwrap();
         assert!(split.hint.contains("--node n2"), "{is_stopped}: {split:?}");
     }
+}
+
+#[test]
+fn undelete_does_not_bring_back_a_second_copy_unless_its_node_is_named() {
+    let mut hosts = Hosts::new();
+    hosts.0[0].node.deploy("{name: db, tag: v1, volumes: [{name: data, path: data}]}").unwrap();
+    hosts.run();
+    hosts.0[0].node.request(Request::Stop { service: name("db") }).unwrap();
+    hosts.run();
+    let home = hosts.home();
+    let (id, other) = (hosts.0[home].disk.keys().next().unwrap().clone(), &mut hosts.0[1 - home].node);
+    // What a move leaves on its source.
+    let deleted = [HeldVolume { id, since: other.now.wall }].into();
+    other.input(Input::Files(FilesEvent::Volumes { present: BTreeSet::new(), marks: BTreeMap::new(), deleted }));
+    let [first, second] = &mut hosts.0;
+    exchange(&mut first.node, &mut second.node);
+
+    let node = &mut hosts.0[home].node;
+    let all = WhichVolumes { service: name("db"), index: None, name: None, node: None, unused: false };
+    let refusal = |node: &mut Node, which| node.request(Request::UndeleteVolumes(which)).err().map(|it| it.code);
+    assert_eq!(refusal(node, all.clone()), Some(RefusalCode::Conflict), "beside the current copy");
+    node.request(Request::DeleteVolumes { which: all.clone(), now: false }).unwrap();
+    assert_eq!(refusal(node, all.clone()), Some(RefusalCode::Conflict), "beside another deleted copy");
+    let own = Some(node.engine.cluster.config.name.clone());
+    assert_eq!(refusal(node, WhichVolumes { node: own, ..all }), None);
+}
+
+#[test]
+fn removing_a_lost_node_does_not_stop_an_instance_that_has_left_it() {
+    let mut hosts = Hosts::new();
+    hosts.0[0].node.deploy("{name: db, tag: v1, volumes: [{name: data, path: data}]}").unwrap();
+    hosts.run();
+    let lost = &hosts.0[hosts.home()].node.engine.cluster;
+    let (key, lost) = (lost.me, lost.config.name.clone());
+    let other = &mut hosts.0[1 - hosts.home()];
+    other.node.input(Input::Network(NetworkEvent::Broken(key)));
+    other.node.wait(Duration::from_secs(100));
+    let stops = |node: &mut Node| {
+        let answer = node.request(Request::Impact(Operation::Remove(lost.clone())));
+        let Ok(Response::Impact(impact)) = answer else { panic!("{answer:?}") };
+        impact.iter().any(|it| it.subject == "db-0" && it.fate == Fate::Stops)
+    };
+    assert!(stops(&mut other.node));
+    let which = WhichVolumes { service: name("db"), index: None, name: None, node: None, unused: false };
+    other.node.request(Request::DeleteVolumes { which, now: false }).unwrap();
+    other.node.wait(Duration::from_secs(5));
+    assert_eq!((other.obey().len(), stops(&mut other.node)), (1, false));
 }

@@ -131,7 +131,14 @@ impl ClusterState {
                 (false, ..) => (Fate::Stops, "is bound to the node and stops"),
             };
             let here = self.reports.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
-            for one in here.filter(|one| one.state() != State::Finished) {
+            // The last report of a lost node still lists the instances that were restored elsewhere.
+            let has_left = |index: u32| {
+                let mut assignments = self.assignments.get(&service.name).into_iter().flatten();
+                service.current.spec.uses_volumes()
+                    && !self.is_up(node)
+                    && !assignments.any(|it| it.index == index && it.node.is_none_or(|at| at == *node))
+            };
+            for one in here.filter(|one| one.state() != State::Finished && !has_left(one.index)) {
                 let instance = format!("{}-{}", service.name, one.index);
                 consequences.push(Consequence::new(fate, Kind::Instance, &instance, format!("`{instance}` {what}")));
             }

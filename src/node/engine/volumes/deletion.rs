@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::feature::Feature;
-use narun_core::ids::{NodeKey, VolumeId};
+use narun_core::ids::{NodeKey, ServiceName, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_crdt::node_settings::NodeSettings;
 use narun_crdt::roster::HeldVolume;
 
+use super::is_per_node;
 use crate::ClusterState;
 use crate::cluster::node_settings::write_settings;
 use crate::effect::Response;
@@ -69,7 +70,10 @@ pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out
             return Err(Refusal::conflict(text).hint(hint));
         }
     }
-    let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
+    let meant: Selected = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
+    if which.node.is_none() {
+        cluster.check_only_copies(&which.service, &meant)?;
+    }
     request_changes(cluster, meant, out, |settings, held, is_present| {
         settings.discarded.retain(|other| other != held);
         settings.purged.retain(|other| other != held);
@@ -126,6 +130,30 @@ impl ClusterState {
         Ok(meant.map(|one| (one.node_key, HeldVolume { id: one.id, since: one.since })).collect())
     }
 
+    /// Refuses to restore a volume beside another copy of it, such as the one that a move has left behind. The instance
+    /// could start on either.
+    fn check_only_copies(&self, service: &ServiceName, restored: &Selected) -> Result<(), Refusal> {
+        if self.last_volumes(service).is_none_or(|(_, spec)| is_per_node(&spec)) {
+            return Ok(());
+        }
+        let restored = || restored.iter().map(|(node, held)| (node, held));
+        let current = self.reports.volumes_of(service).filter(|(node, held)| self.is_current_copy(node, held));
+        let mut nodes: BTreeMap<VolumeId, BTreeSet<&NodeKey>> = BTreeMap::new();
+        for (node, held) in restored().chain(current) {
+            nodes.entry(self.current_id(&held.id)).or_default().insert(node);
+        }
+        for (_, HeldVolume { id, .. }) in restored() {
+            let nodes = &nodes[&self.current_id(id)];
+            if nodes.len() > 1 {
+                let nodes: Vec<String> = nodes.iter().map(|node| format!("`{}`", self.shown(node))).collect();
+                return Err(Refusal::conflict(format!("`{id}` would have copies on {}", nodes.join(" and "))).hint(format!(
+                    "`narun volume list --deleted` shows them; `narun volume undelete {id} --node NODE` restores one"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a running instance uses this copy of a volume, and not a later one.
     fn is_copy_used(&self, node: &NodeKey, held: &HeldVolume) -> bool {
         self.reports.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
@@ -146,6 +174,9 @@ impl ClusterState {
         let Some((node, held)) = meant.iter().find(is_used) else { return Ok(meant) };
         let text = format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.shown(node), held.id.name);
         let hint = match meant.iter().all(|one| is_used(&one)) {
+            true if self.services.get(&which.service).is_some_and(|it| self.is_stopped(it)) => {
+                "it is stopping; try again when it has exited".to_owned()
+            }
             true => format!("`narun service stop {}` stops it", which.service),
             false => "`--unused` deletes only the unused volumes".to_owned(),
         };
