@@ -14,14 +14,15 @@ use super::placement::{Candidate, Layout};
 use super::reservations::{Counts, Room, memory_of};
 use super::{Rev, Service};
 use crate::ClusterState;
+use crate::cluster::Availability;
 
 /// The places of a service's instances under a revision that is about to be written.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The node of each index, before any new move.
     nodes: BTreeMap<u32, NodeKey>,
-    /// The indices that no node reports. With volumes, these are all indices: a node that gets the revision before the
-    /// reports would otherwise place them anew, on empty volumes.
+    /// The indices that no node reports. With volumes, those on nodes in reach count too: a node that gets the revision
+    /// before the reports would otherwise place them anew, on empty volumes.
     unclaimed: BTreeSet<u32>,
     /// The moves of earlier revisions that are still in progress, with the nodes that the indices leave.
     leaving: BTreeMap<u32, NodeKey>,
@@ -112,7 +113,12 @@ impl ClusterState {
         room.place_all(&layout.counts, memory, 1);
         let Layout { assignments, open, spread, .. } = layout.complete(name, room, memory, Room::emptiest);
         let nodes: BTreeMap<u32, NodeKey> = assignments.iter().filter_map(|one| Some((one.index, one.node?))).collect();
-        let claims = self.claims(name).filter(|_| !next.current.spec.has_binding_volumes());
+        // An index waits for a lost node that a revision names, even if the revision replaces its volumes.
+        let is_named = |node: &NodeKey| {
+            next.current.spec.has_binding_volumes()
+                && self.nodes.availability(self.now.mono, node) == Availability::Good
+        };
+        let claims = self.claims(name).filter(|(node, _)| !is_named(node));
         let claimed: BTreeSet<u32> = claims.map(|(_, one)| one.index).collect();
         let unclaimed = nodes.keys().copied().filter(|index| !claimed.contains(index)).collect();
         let is_movable = |(node, one): &(&NodeKey, &InstanceReport)| {
