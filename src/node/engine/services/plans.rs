@@ -22,7 +22,7 @@ pub(super) struct Plan {
     /// The node of each index, before any new move.
     nodes: BTreeMap<u32, NodeKey>,
     /// The indices that no node reports. With volumes, those on nodes in reach count too: a node that gets the revision
-    /// before the reports would otherwise place them anew, on empty volumes.
+    /// before the reports would otherwise start them elsewhere, on empty volumes.
     unclaimed: BTreeSet<u32>,
     /// The moves of earlier revisions that are still in progress, with the nodes that the indices leave.
     leaving: BTreeMap<u32, NodeKey>,
