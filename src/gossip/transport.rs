@@ -80,7 +80,7 @@ pub use pace::{BYTES, MESSAGES, PRESSING_MAX};
 pub use rate::Rate;
 pub(crate) use rate::{Bucket, Buckets};
 pub use rest::SILENCE_MIN;
-pub use slots::STREAMS_PER_CONNECTION_MAX;
+pub use slots::{STREAMS_PER_CONNECTION_MAX, slots_of};
 pub use stream::{Stream, StreamReader, StreamWriter};
 
 use counters::{Tally, count};

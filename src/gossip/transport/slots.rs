@@ -16,7 +16,7 @@ use super::Protocol;
 pub const STREAMS_PER_CONNECTION_MAX: usize = 1_032;
 
 /// Maximum number of streams of `protocol` that a member may have open on this node.
-pub(super) const fn slots_of(protocol: Protocol) -> usize {
+pub const fn slots_of(protocol: Protocol) -> usize {
     match protocol {
         // The current link, its replacement, and the remains of earlier links.
         Protocol::Gossip => 4,
@@ -30,7 +30,7 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         Protocol::Stores | Protocol::Audit => 16,
         // One per client that follows logs.
         Protocol::Logs => 32,
-        // One per user who is viewing a service.
+        // Short requests, which the sender queues.
         Protocol::Usage => 6,
         // One per running `narun volume cp`.
         Protocol::Volumes => 4,

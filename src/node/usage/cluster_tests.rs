@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::io::DuplexStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use narun_core::confinement::Enforced;
 use narun_core::ids::{NodeKey, NodeName, RunId, ServiceName};
@@ -14,6 +14,7 @@ use narun_core::shell_error::ShellError;
 use narun_core::temporary;
 use narun_core::time::Wall;
 use narun_engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, View};
+use narun_gossip::transport::{Protocol, slots_of};
 
 use super::disk::DiskUse;
 use super::gather::UsageGather;
@@ -26,24 +27,34 @@ use crate::peers::{Duplex, Peers};
 /// The behaviour of the other end of a connection.
 #[derive(Clone)]
 enum End {
-    Answers(Arc<UsageServer>),
+    /// Refuses a stream if no slot is free, like the transport.
+    Answers(Arc<UsageServer>, Arc<Semaphore>),
     HangsUp,
     SaysNothing,
+}
+
+impl End {
+    fn answers(index: u8) -> Self {
+        let slots = Semaphore::new(slots_of(Protocol::Usage));
+        Self::Answers(Arc::new(UsageServer::new(handle(index), known())), Arc::new(slots))
+    }
 }
 
 struct Pipes(BTreeMap<NodeKey, End>);
 
 impl Peers for Pipes {
-    fn connect(
-        &self,
-        peer: NodeKey,
-        _: narun_gossip::transport::Protocol,
-    ) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
+    fn connect(&self, peer: NodeKey, _: Protocol) -> BoxFuture<'_, Result<Box<dyn Duplex>, ShellError>> {
         let end = self.0.get(&peer).cloned();
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(512);
             match end.ok_or_else(|| temporary!("connection refused"))? {
-                End::Answers(server) => drop(tokio::spawn(async move { server.serve(far).await })),
+                End::Answers(server, slots) => {
+                    let slot = slots.try_acquire_owned().map_err(ShellError::temporary)?;
+                    tokio::spawn(async move {
+                        let _slot = slot;
+                        server.serve(far).await
+                    });
+                }
                 End::HangsUp => drop(far),
                 End::SaysNothing => drop(tokio::spawn(hold(far))),
             }
@@ -144,8 +155,7 @@ fn told(found: &ServiceUsage) -> Vec<(String, u32)> {
 
 #[tokio::test(start_paused = true)]
 async fn all_that_answer_are_shown_and_all_others_named() {
-    let answers = End::Answers(Arc::new(UsageServer::new(handle(1), known())));
-    let peers = Pipes([(key(1), answers), (key(2), End::HangsUp), (key(3), End::SaysNothing)].into());
+    let peers = Pipes([(key(1), End::answers(1)), (key(2), End::HangsUp), (key(3), End::SaysNothing)].into());
     let found = UsageGather::new(handle(0), Arc::new(peers), known()).query(&service()).await;
     assert_eq!(told(&found), [("n0".to_owned(), 0), ("n1".to_owned(), 1)]);
     assert_eq!(found.instances[1].1.run, RunId([1; 16]));
@@ -164,4 +174,13 @@ async fn a_node_that_cannot_be_reached_is_named_with_the_reason() {
     let other = ServiceName::new("other").unwrap();
     let found = UsageGather::new(handle(0), Arc::new(Pipes(BTreeMap::new())), known()).query(&other).await;
     assert_eq!(found, ServiceUsage::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_queries_than_a_member_has_streams_are_all_answered() {
+    let peers = Pipes([(key(1), End::answers(1)), (key(2), End::SaysNothing)].into());
+    let (gather, service) = (UsageGather::new(handle(0), Arc::new(peers), known()), service());
+    for found in join_all((0..3 * slots_of(Protocol::Usage)).map(|_| gather.query(&service))).await {
+        assert_eq!(told(&found), [("n0".to_owned(), 0), ("n1".to_owned(), 1)], "{:?}", found.silent);
+    }
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
@@ -19,7 +21,7 @@ use narun_core::traffic::RouteStatistics;
 use narun_engine::view::{NodeStatus, NodeView, View};
 use narun_exec::usage::Usage;
 use narun_gossip::neighbors::FULL_MESH_MAX;
-use narun_gossip::transport::Protocol;
+use narun_gossip::transport::{Protocol, slots_of};
 
 use super::host::HostUsage;
 use super::past::merged;
@@ -41,11 +43,17 @@ const DIALS_WITHIN: Duration = Duration::from_secs(2);
 /// How many nodes are queried at once. Each takes a stream, and possibly a handshake.
 const ASKED_AT_ONCE: usize = 64;
 
+/// How many requests of all queries are open at one member. The others wait, because the transport would refuse them.
+/// Two of its streams are left for those that the member is still closing.
+const OPEN_PER_MEMBER: usize = slots_of(Protocol::Usage) - 2;
+
 /// Queries the usage on all nodes.
 pub struct UsageGather {
     node: NodeHandle,
     peers: Arc<dyn Peers>,
     known: KnownUsage,
+    /// The queues of the members that are being queried.
+    queues: Mutex<BTreeMap<NodeKey, Arc<Semaphore>>>,
 }
 
 /// A member that is queried.
@@ -64,7 +72,7 @@ impl Holder {
 
 impl UsageGather {
     pub fn new(node: NodeHandle, peers: Arc<dyn Peers>, known: KnownUsage) -> Self {
-        Self { node, peers, known }
+        Self { node, peers, known, queues: Mutex::default() }
     }
 
     /// What the instances of a service use, wherever they run.
@@ -162,10 +170,21 @@ impl UsageGather {
         let answer: BoxFuture<'_, _> = match holder {
             Holder { is_down: true, .. } => return (holder.name, Err(temporary!("it is down"))),
             Holder { is_me: true, .. } => Box::pin(local::answer(view, question, &self.known).map(Ok)),
-            Holder { key, .. } => Box::pin(peers::call(&*self.peers, key, Protocol::Usage, question)),
+            Holder { key, .. } => Box::pin(self.ask(key, question)),
         };
         let late = || Err(temporary!("no answer within {} s", within(view, question).as_secs()));
         (holder.name, timeout_at(deadline, answer).await.unwrap_or_else(|_| late()))
+    }
+
+    async fn ask(&self, member: NodeKey, question: &Question) -> Result<Answer, ShellError> {
+        let _turn = self.queue_of(member).acquire_owned().await.map_err(ShellError::temporary)?;
+        peers::call(&*self.peers, member, Protocol::Usage, question).await
+    }
+
+    fn queue_of(&self, member: NodeKey) -> Arc<Semaphore> {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        queues.entry(member).or_insert_with(|| Arc::new(Semaphore::new(OPEN_PER_MEMBER))).clone()
     }
 }
 
