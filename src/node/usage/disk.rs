@@ -1,7 +1,7 @@
 //! The disk usage of this node's instances and volumes. Shell.
 //!
-//! A directory may hold a million files, so it is measured only on request, and rarely. A caller waits only briefly,
-//! and otherwise gets the figure next time.
+//! A directory may hold a million files, so it is measured only on request, and a large one rarely. A caller waits
+//! only briefly, and otherwise gets the figure next time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,11 @@ use narun_core::layout::Layout;
 use narun_folders::quota::{self, Quota};
 use narun_folders::remove::size;
 
-/// How long a measurement is cached.
-const GOOD_FOR: Duration = Duration::from_secs(10 * 60);
+/// A measurement is cached for this many times as long as it took, so measuring takes a fixed share of the time.
+const GOOD_FOR_FACTOR: u32 = 1_000;
+
+/// The longest that a measurement is cached.
+const GOOD_FOR_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// How long to wait for a measurement. All nodes together have two seconds to respond.
 const WAITS_FOR: Duration = Duration::from_millis(500);
@@ -46,6 +49,8 @@ struct Figure {
     bytes: Option<u64>,
     /// When the measurement was requested.
     at: Instant,
+    /// How long after that it is repeated.
+    good_for: Duration,
 }
 
 impl DiskUse {
@@ -69,12 +74,12 @@ impl DiskUse {
     fn take_due(&self, items: &[DiskItem]) -> Vec<DiskItem> {
         let mut known = self.known();
         // An entry that has not been requested for this long has most likely gone.
-        known.retain(|_, figure| figure.at.elapsed() < 6 * GOOD_FOR);
-        let is_due = |one: &&DiskItem| known.get(*one).is_none_or(|figure| figure.at.elapsed() >= GOOD_FOR);
+        known.retain(|_, figure| figure.at.elapsed() < 6 * GOOD_FOR_MAX);
+        let is_due = |one: &&DiskItem| known.get(*one).is_none_or(|figure| figure.at.elapsed() >= figure.good_for);
         let due: Vec<DiskItem> = items.iter().filter(is_due).cloned().collect();
         for one in &due {
             let bytes = known.get(one).and_then(|figure| figure.bytes);
-            known.insert(one.clone(), Figure { bytes, at: Instant::now() });
+            known.insert(one.clone(), Figure { bytes, at: Instant::now(), good_for: GOOD_FOR_MAX });
         }
         due
     }
@@ -90,10 +95,12 @@ impl DiskUse {
                 DiskItem::Instance(id, origin) => vec![self.layout.work_dir(id, *origin), self.layout.log_dir(id)],
                 DiskItem::Volume(id) => vec![self.layout.volume(id)],
             };
+            let start = Instant::now();
             let sizes = folders.iter().map(|folder| size(folder, ENTRIES_MAX));
             let bytes = sizes.sum::<Option<u64>>();
             if let Some(figure) = self.known().get_mut(&one) {
                 figure.bytes = bytes;
+                figure.good_for = GOOD_FOR_MAX.min(start.elapsed() * GOOD_FOR_FACTOR);
             }
         }
     }
@@ -109,25 +116,26 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_instance_is_measured_once_in_a_while() {
+    #[test]
+    fn a_directory_is_measured_again_after_a_time_that_depends_on_the_effort() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         let instance = InstanceId { service: ServiceName::new("web").unwrap(), index: 0 };
         std::fs::create_dir_all(layout.work_dir(&instance, 0)).unwrap();
         std::fs::create_dir_all(layout.log_dir(&instance)).unwrap();
-        let file = layout.work_dir(&instance, 0).join("file");
-        std::fs::write(&file, vec![7; 1 << 20]).unwrap();
-        let disk = DiskUse::new(layout);
-        let space = DiskItem::Instance(instance, 0);
-        let size = loop {
-            // On a busy machine the first response may lack the size.
-            if let Some(size) = disk.of(vec![space.clone()]).await.get(&space) {
-                break *size;
-            }
-        };
-        assert!(size >= 1 << 20, "{size}");
-        std::fs::remove_file(file).unwrap();
-        assert_eq!(disk.of(vec![space.clone()]).await, [(space, size)].into());
+        std::fs::write(layout.work_dir(&instance, 0).join("file"), vec![7; 1 << 20]).unwrap();
+        let (disk, items) = (DiskUse::new(layout), [DiskItem::Instance(instance, 0)]);
+        assert_eq!(disk.take_due(&items), items);
+        assert_eq!(disk.take_due(&items), [], "it is being measured");
+
+        let start = Instant::now();
+        disk.measure(items.to_vec());
+        let (took, figure) = (start.elapsed(), disk.known()[&items[0]]);
+        assert!(figure.bytes >= Some(1 << 20), "{figure:?}");
+        assert!(figure.good_for <= took * GOOD_FOR_FACTOR, "{figure:?}");
+
+        disk.known().insert(items[0].clone(), Figure { good_for: Duration::ZERO, ..figure });
+        assert_eq!(disk.take_due(&items), items);
+        assert_eq!(disk.known()[&items[0]].bytes, figure.bytes, "the last figure stays meanwhile");
     }
 }
