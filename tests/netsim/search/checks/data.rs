@@ -57,6 +57,8 @@ pub(in crate::search) struct Data {
     next_row: u64,
     /// The services of which a failover has dropped rows, each with whether that was reported.
     dropped: BTreeMap<ServiceName, bool>,
+    /// The services for which a failover was shown since their last start. A move may replace it before the next one.
+    failed_over: BTreeSet<ServiceName>,
     split: BTreeMap<VolumeId, Split>,
 }
 
@@ -128,6 +130,7 @@ impl Data {
             let volume = given.id.clone();
             self.stores.insert(key, Store { rows, volume, copies, rival, mark, revision, known_to, is_unplanned });
         }
+        self.failed_over.remove(run.service());
     }
 
     /// Records a new volume as the rival of an unknown copy that another revision mounts at another path. Returns the
@@ -146,7 +149,7 @@ impl Data {
         }
         let is_disturbed = !history.faults.is_empty() || history.has_any(&[Kind::End]) || history.had_departure();
         if missing > 0 && is_disturbed && history.releases_of(service).any(|it| it.spec.failover.is_some()) {
-            self.dropped.insert(service.clone(), false);
+            self.dropped.insert(service.clone(), self.failed_over.contains(service));
             return;
         }
         let what = || format!("{} on n{} lacks {missing} rows{}", store.volume, run.host, cause(history, run, store));
@@ -201,6 +204,9 @@ impl Data {
                 let what = || format!("{} has removed {id} within a day", host.name);
                 world.trace.check(Check::LastCopiesStay, history.purged.contains(&id.instance.service), what);
             }
+        }
+        for view in world.up().into_iter().map(|host| world.view(host)) {
+            self.failed_over.extend(view.snapshots.failovers.iter().map(|it| it.instance.service.clone()));
         }
         for (service, is_reported) in self.dropped.iter_mut().filter(|(_, is_reported)| !**is_reported) {
             *is_reported = is_loss_reported(world, service);

@@ -78,8 +78,14 @@ impl Scene<'_> {
         let is_undisturbed = (used.is_empty() || are_intact) && !self.history.has_any(&[Kind::Settings]);
         let is_lost =
             |it: &Problem| it.code.words().0 == "volume-missing" && it.subject.starts_with(service.name.as_str());
+        // A failover takes only the volumes of its revision.
+        let leaves_volume = |it: &Release| {
+            it.spec.failover.is_some()
+                && spec.volumes.iter().any(|own| it.spec.volumes.iter().all(|other| other.name != own.name))
+        };
         let lacks_data = self.problems.iter().any(is_lost)
-            && self.history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)));
+            && (self.history.had_fault(|fault| matches!(fault, Fault::VolumesVanish(_)))
+                || self.history.releases_of(&service.name).any(leaves_volume));
         release.is_plain
             && !lacks_data
             && (is_undisturbed || self.is_repaired)
