@@ -14,7 +14,7 @@ use narun_engine::view::NodeStatus;
 use narun_spec::backup::{Backup, Consistency, Failover, Retention};
 
 use super::*;
-use crate::operations::anywhere;
+use crate::operations::{anywhere, on};
 use crate::program::Program;
 
 /// The hosts that run instances of `db`.
@@ -173,6 +173,14 @@ async fn transfers(world: &mut World, host: usize, request: TransferRequest) -> 
         Response::Transfers(transfers) => Ok(transfers),
         other => panic!("{other:?}"),
     }
+}
+
+/// Deletes the unused volumes of `db`, and asserts that this starts no instance.
+async fn keeps_what_is_awaited(world: &mut World, host: usize) {
+    let which = WhichVolumes { service: service_name("db"), index: None, name: None, node: None, unused: true };
+    let deleted = world.ask(host, Request::DeleteVolumes { which, now: false }).await.expect("the node runs");
+    assert_eq!(deleted, Ok(Response::VolumesChanged(Vec::new())));
+    watch(world, Duration::from_secs(10), |world| assert!(hosts(world).is_empty())).await;
 }
 
 /// Repeats a transfer until no simulated disk makes it fail.
@@ -362,6 +370,7 @@ fn a_volume_that_is_dropped_and_declared_again_during_a_move_keeps_its_data() {
         assert!(world.hosts[home].keeper.volumes().contains(&wal));
         let problems = world.view(other).problems.clone();
         assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::VolumeMissing), "{problems:?}");
+        keeps_what_is_awaited(world, other).await;
 
         let rows =
             |world: &World| world.hosts[home].keeper.with_volumes(|it| it.present.get(&wal).map(|it| it.rows.clone()));
@@ -371,6 +380,27 @@ fn a_volume_that_is_dropped_and_declared_again_during_a_move_keeps_its_data() {
         world.run_for(Duration::from_secs(30)).await;
         at_rest(world, &[]).await;
         assert_eq!((hosts(world), rows(world)), (vec![home], Some([7].into())));
+    });
+}
+
+#[test]
+fn a_moved_volume_is_not_unused_if_a_concurrent_deploy_names_its_old_node() {
+    with_backups("a_moved_volume_is_not_unused", "0 0 1 1 *", None, async |world, home, other| {
+        let at_home = |mark| Deployment::new("db", mark, on(&[home], 1)).volume("data");
+        deployed(world, other, at_home("m2")).await;
+        at_rest(world, &[]).await;
+        let far = (home + 2) % 4;
+        world.fabric.partition(&[world.hosts[far].key]);
+        world.run_for(Duration::from_secs(30)).await;
+        let places = Places { to: Some(world.hosts[other].name.clone()), ..places() };
+        transferred(world, other, TransferRequest::Move { places, dry_run: false }).await;
+        for mark in ["m3", "m4"] {
+            deployed(world, far, at_home(mark)).await;
+        }
+        world.fabric.heal_all();
+        world.until(REST, "db held", |world| hosts(world).is_empty().then_some(()).ok_or("it runs".into())).await;
+        world.run_for(Duration::from_secs(10)).await;
+        keeps_what_is_awaited(world, other).await;
     });
 }
 

@@ -623,3 +623,23 @@ fn removing_a_lost_node_does_not_stop_an_instance_that_has_left_it() {
     other.node.wait(Duration::from_secs(5));
     assert_eq!((other.obey().len(), stops(&mut other.node)), (1, false));
 }
+
+#[test]
+fn the_removal_of_a_node_names_the_copy_on_which_its_instance_would_start() {
+    let mut hosts = Hosts::new();
+    hosts.0[0].node.deploy("{name: db, tag: v1, volumes: [{name: data, path: data}]}").unwrap();
+    hosts.run();
+    let home = hosts.home();
+    let [lost, spare] = [home, 1 - home].map(|host| hosts.0[host].node.engine.cluster.config.name.clone());
+    let names_spare = |hosts: &mut Hosts| {
+        let answer = hosts.0[1 - home].node.request(Request::Impact(Operation::Remove(lost.clone())));
+        let Ok(Response::Impact(impact)) = answer else { panic!("{answer:?}") };
+        let volume = impact.iter().find(|it| it.subject.contains("db-0/data")).unwrap();
+        volume.message.contains(&format!("`{spare}`"))
+    };
+    assert!(!names_spare(&mut hosts));
+    hosts.0[1 - home].disk = hosts.0[home].disk.clone();
+    hosts.0[1 - home].scan();
+    hosts.run();
+    assert!(names_spare(&mut hosts));
+}

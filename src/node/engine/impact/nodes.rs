@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_blobs_core::plan::replica_nodes;
 use narun_core::feature::Feature;
-use narun_core::ids::{NodeKey, NodeName};
+use narun_core::ids::{NodeKey, NodeName, VolumeId};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::State;
 use narun_crdt::secret::SecretPin;
@@ -69,30 +69,12 @@ impl ClusterState {
             let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
             let service = self.services.get(&held.id.instance.service);
             let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
-                true => "stays on that disk and is lost to the cluster; no instance uses it",
-                false if service.is_some_and(|it| it.owns_shared_volumes()) => {
-                    "stays on that disk, and the parts that mount it stop until `narun volume restore` or \
-                     `narun up --empty-volumes`"
-                }
-                false if self.snapshots_of(&held.id).next().is_some() => {
-                    match service.is_some_and(|service| service.current.spec.failover.is_some()) {
-                        true => "stays on that disk; `failover` starts its service from the newest snapshot",
-                        false => {
-                            "stays on that disk, and its service starts elsewhere with an empty volume; it has \
-                             snapshots, so run `narun volume restore` or `narun volume move` first"
-                        }
-                    }
-                }
-                false if service.is_some_and(|service| self.awaits_removed_volumes(service)) => {
-                    "stays on that disk and is lost to the cluster; its service stays stopped"
-                }
-                false => {
-                    "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume"
-                }
+                true => "stays on that disk and is lost to the cluster; no instance uses it".to_owned(),
+                false => self.loss_of_volume(service, &node, &held.id),
             };
             match service.and_then(|service| self.earlier_copy(service, &held.id.instance, &node)) {
                 Some(copy) => self.of_volume(Fate::Lost, (&node, held), &format!("{what}; {copy}")),
-                None => self.of_volume(Fate::Lost, (&node, held), what),
+                None => self.of_volume(Fate::Lost, (&node, held), &what),
             }
         }));
         let deleted = self.reports.deleted_volumes_on(&node).iter();
@@ -105,6 +87,33 @@ impl ClusterState {
             consequences.push(Consequence::new(Fate::Moves, Kind::Vote, &member.name, text));
         }
         consequences
+    }
+
+    /// What becomes of a volume that is needed, and of its service, if its node departs.
+    fn loss_of_volume(&self, service: Option<&Service>, node: &NodeKey, id: &VolumeId) -> String {
+        let start = match service.and_then(|service| self.other_copy(service, id.instance.index, node)) {
+            Some(other) => format!("its service starts with the copy on `{other}`, which may be older"),
+            None => "its service starts elsewhere with an empty volume".to_owned(),
+        };
+        let has_snapshots = self.snapshots_of(id).next().is_some();
+        match service {
+            Some(service) if service.owns_shared_volumes() => "stays on that disk, and the parts that mount it stop \
+                until `narun volume restore` or `narun up --empty-volumes`"
+                .to_owned(),
+            Some(service) if has_snapshots && service.current.spec.failover.is_some() => {
+                "stays on that disk; `failover` starts its service from the newest snapshot".to_owned()
+            }
+            _ if has_snapshots => {
+                let or_move = if self.is_up(node) { " or `narun volume move`" } else { "" };
+                format!(
+                    "stays on that disk, and {start}; it has snapshots, so run `narun volume restore`{or_move} first"
+                )
+            }
+            Some(service) if self.awaits_removed_volumes(service) => {
+                "stays on that disk and is lost to the cluster; its service stays stopped".to_owned()
+            }
+            _ => format!("stays on that disk and is lost to the cluster; {start}"),
+        }
     }
 
     /// Whether a member other than `node` can run a service now.

@@ -238,10 +238,13 @@ impl ClusterState {
             Some(_) => {
                 format!("`narun volume restore {instance}{select}` starts it from that snapshot on another node")
             }
-            None if is_unique(spec) => format!(
-                "it runs again when the node returns; `narun volume delete {instance} --node {shown}` lets another \
-                 node run it with empty volumes"
-            ),
+            None if is_unique(spec) => {
+                let start = match self.other_copy(service, index, &node) {
+                    Some(other) => format!("starts it with the copy on `{other}`, which may be older"),
+                    None => "lets another node run it with empty volumes".to_owned(),
+                };
+                format!("it runs again when the node returns; `narun volume delete {instance} --node {shown}` {start}")
+            }
             None => "it has no snapshot, and runs again when the node returns".to_owned(),
         };
         if let Some(copy) = self.earlier_copy(service, &instance, &node).filter(|_| is_removed) {

@@ -54,7 +54,8 @@ pub(crate) fn undelete_volumes(cluster: &ClusterState, which: &WhichVolumes, out
         *known = known.clone().max((is_pending, held));
     }
     if newest.is_empty() {
-        let text = format!("`{}` has no such deleted volume", which.service);
+        let place = which.node.as_ref().map(|node| format!(" on `{node}`")).unwrap_or_default();
+        let text = format!("`{}` has no such deleted volume{place}", which.service);
         let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
         return Err(Refusal::not_found(text).hint(hint));
     }

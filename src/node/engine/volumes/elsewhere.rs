@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun_core::ids::{NodeKey, VolumeId};
+use narun_core::ids::{NodeKey, NodeName, VolumeId};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::revision::VolumeKey;
@@ -19,7 +19,7 @@ use super::is_per_node;
 use super::renames::keys;
 use crate::ClusterState;
 use crate::cluster::Availability;
-use crate::services::placement::Drain;
+use crate::services::placement::{Assignment, Drain, Withheld};
 use crate::services::{Rev, Service};
 use crate::transfers::is_unique;
 use crate::view::{Problem, ProblemCode};
@@ -119,11 +119,32 @@ impl ClusterState {
         node: &NodeKey,
     ) -> Option<(&'a NodeKey, &'a VolumeId)> {
         let volumes = self.volumes_of(service).filter(|(_, held)| held.id.instance.index == index);
-        let lacks = |id: &VolumeId| !self.has_volume(node, id) && !self.has_volume(node, &self.current_id(id));
         let (spec, mut volumes) = (&service.current.spec, volumes.map(|(at, held)| (at, &held.id)));
         // Without a move, a user has chosen the node that `nodes` names, with the volumes that it has.
         let has_moved = || !is_per_node(spec) && self.transferred(service).any(|home| home == (index, *node));
-        volumes.find(|(_, id)| lacks(id)).filter(|_| is_unique(spec) || has_moved())
+        volumes.find(|(_, id)| self.lacks_copy(node, id)).filter(|_| is_unique(spec) || has_moved())
+    }
+
+    fn lacks_copy(&self, node: &NodeKey, id: &VolumeId) -> bool {
+        !self.has_volume(node, id) && !self.has_volume(node, &self.current_id(id))
+    }
+
+    /// Whether an instance is held on its node because its volume is on `node`. Without that copy, it would start empty.
+    pub(super) fn awaits_copy(&self, service: &Service, instance: &Assignment, node: &NodeKey, id: &VolumeId) -> bool {
+        match (&instance.withheld, &instance.node) {
+            (Some(Withheld::Moved(home)), _) => self.name_of(node) == Some(home),
+            (Some(_), Some(at)) => {
+                self.lacks_copy(at, id) && self.volume_elsewhere(service, instance.index, at).is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// The member with another copy of an instance's volumes, on which it starts if those on `lost` are given up.
+    pub(crate) fn other_copy(&self, service: &Service, index: u32, lost: &NodeKey) -> Option<&NodeName> {
+        let mut copies = self.volumes_of(service).filter(|_| is_unique(&service.current.spec));
+        let (node, _) = copies.find(|(node, held)| *node != lost && held.id.instance.index == index)?;
+        self.name_of(node)
     }
 
     pub(crate) fn volumes_elsewhere(&self, service: &Service) -> Vec<Problem> {
@@ -167,16 +188,17 @@ impl ClusterState {
     fn split_problem(&self, node: &NodeKey, HeldVolume { id, since }: &HeldVolume, home: &NodeKey) -> Option<Problem> {
         let used: Wall = self.reports.volumes_on(home).iter().find(|held| held.id == *id)?.since;
         let is_shown = self.now.wall.since(used.max(*since)) < SPLIT_SHOWN_FOR && !self.has_open_transfer(&id.instance);
-        let (node, home) = (self.shown(node), self.shown(home));
+        let (is_home_lost, node, home) = (self.is_lost(home), self.shown(node), self.shown(home));
         is_shown.then(|| Problem {
             subject: id.to_string(),
             code: ProblemCode::VolumeSplit,
-            message: format!(
-                "two nodes have this volume: the instance uses `{home}`, and lacks the writes on `{node}`"
-            ),
-            hint: format!(
-                "copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {node}`"
-            ),
+            message: format!("two nodes have this volume: the instance uses `{home}`, and may lack writes on `{node}`"),
+            hint: match is_home_lost {
+                true => format!("keep the copy on `{node}` while `{home}` is down"),
+                false => format!(
+                    "copy what you need with `narun volume cp`, then run `narun volume delete {id} --node {node}`"
+                ),
+            },
         })
     }
 }

@@ -317,9 +317,10 @@ impl ClusterState {
             let service = service.filter(|service| service.current.revision.origin == *origin);
             let is_wanted = |service: &Service| {
                 let assignments = self.assignments.get(&service.name).into_iter().flatten();
+                let mut own = assignments.filter(|it| it.index == instance.index);
                 service.current.spec.volumes.iter().any(|volume| volume.name == *name)
                     // A singleton has no node while nobody holds its lease.
-                    && assignments.into_iter().any(|it| it.index == instance.index && it.node.is_none_or(|it| it == *node))
+                    && own.any(|it| it.node.is_none_or(|it| it == *node) || self.awaits_copy(service, it, node, &held.id))
             };
             let state = match service {
                 _ if self.node_settings.discarded(node).contains(held) => VolumeState::Deleting,
