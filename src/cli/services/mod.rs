@@ -167,6 +167,7 @@ pub(crate) struct Start {
 /// Stop a service and keep its specification
 ///
 /// A stopped schedule runs no slots until `narun service start` or `narun cron resume`. Runs in progress continue.
+/// For a service, --wait waits until its instances have exited.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service stop web --wait")]
 pub(crate) struct Stop {

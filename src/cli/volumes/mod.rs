@@ -50,7 +50,8 @@ pub(crate) enum Volume {
 /// Columns and JSON keys: VOLUME INSTANCE NODE SIZE LIMIT SINCE STATE FOLDER. FOLDER is relative to the node's data
 /// directory. States: `used`, `idle` (the instance is not running), `unused` (the service does not need the volume on
 /// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`, `deleted`,
-/// `missing` (the data has vanished from the node). JSON also has service, node_status and origin.
+/// `missing` (the data has vanished from the node). The size of a volume with many files can be ten minutes old. JSON
+/// also has service, node_status and origin.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun volume list\n  narun volume list db")]
 pub(crate) struct List {
@@ -235,7 +236,8 @@ impl Undelete {
             select(client, (&instance, node.as_deref()), is_deleted).await?
         else {
             let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
-            return Err(Failure::failed(format!("no deleted volumes for `{instance}`")).hint(hint));
+            let place = node.map(|node| format!(" on `{node}`")).unwrap_or_default();
+            return Err(Failure::failed(format!("no deleted volumes for `{instance}`{place}")).hint(hint));
         };
         let restored = client.undelete_volumes(&service, &VolumeUndeletion { index, volume, node }).await?;
         let left = wait_for(client, &restored.undeleted, |rows| rows.iter().any(|row| !is_deleted(&row.state))).await?;
