@@ -129,7 +129,7 @@ impl ClusterState {
         !self.has_volume(node, id) && !self.has_volume(node, &self.current_id(id))
     }
 
-    /// Whether an instance is held on its node because its volume is on `node`. Without that copy, it would start empty.
+    /// Whether an instance is held because its volume is on `node`. Without that copy, it would start empty.
     pub(super) fn awaits_copy(&self, service: &Service, instance: &Assignment, node: &NodeKey, id: &VolumeId) -> bool {
         match (&instance.withheld, &instance.node) {
             (Some(Withheld::Moved(home)), _) => self.name_of(node) == Some(home),
