@@ -125,8 +125,20 @@ impl Editor<'_> {
     }
 
     /// Adds a revision to a file's document.
-    pub(crate) fn write_file(&mut self, name: &FileName, file: SharedFile, out: &mut Out) {
+    fn write_file(&mut self, name: &FileName, file: SharedFile, out: &mut Out) {
         self.edit_document(&DocKey::file(name), Edit::put(move |number| SharedFile { number, ..file }.encode()), out);
+    }
+
+    /// Restores the deleted files of a revision. Nothing keeps the last content of a deleted file, so a file gets the
+    /// revision's if that has gone.
+    pub(crate) fn restore_files(&mut self, pinned: &[Pinned], out: &mut Out) {
+        for Pinned { name, content } in pinned {
+            let Some(mut file) = self.cluster().deleted_file(name) else { continue };
+            if !self.cluster().is_in_reach(&file.content.hash) {
+                file.content = content.clone();
+            }
+            self.write_file(name, file, out);
+        }
     }
 
     /// Returns a service's own files to the content of the revision that it is rolled back to, so that the next deploy
@@ -180,6 +192,17 @@ impl Editor<'_> {
 }
 
 impl ClusterState {
+    /// The last revision of a file that was deleted.
+    fn deleted_file(&self, name: &FileName) -> Option<SharedFile> {
+        let document = Some(self.catalog.get(&DocKey::file(name))?.content()).filter(|it| it.deleted_at.is_some())?;
+        minicbor::decode(document.revisions.get(&document.current?)?).ok()
+    }
+
+    /// Whether this node or another one that is up has a blob.
+    fn is_in_reach(&self, blob: &BlobHash) -> bool {
+        self.copies.holds(blob) || self.reports.holders(blob).any(|node| *node != self.me && self.is_up(node))
+    }
+
     /// Checks whether a file can be stored. A dry run comes before the upload.
     pub(crate) fn check_file(&self, new: &NewFile, dry_run: bool) -> Result<(), Refusal> {
         let invalid = |text: String| Err(Refusal::invalid(text));
@@ -430,6 +453,24 @@ pub(crate) mod tests {
         assert!(given(&mut node).is_empty(), "nothing is restarted");
         node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();
         assert_eq!(given(&mut node), ["02"]);
+    }
+
+    #[test]
+    fn a_restored_file_has_the_content_of_the_revision_if_its_last_one_has_gone() {
+        for (is_swept, expected) in [(false, 2), (true, 1)] {
+            let (mut node, web) = (Node::founder(), ServiceName::new("web").unwrap());
+            add(&mut node, "conf", 1).unwrap();
+            node.deploy(FOLLOWING).unwrap();
+            add(&mut node, "conf", 2).unwrap();
+            node.request(Request::Delete { service: web.clone(), keep_data: false }).unwrap();
+            delete(&mut node, "conf", false).unwrap();
+            if is_swept {
+                node.input(Input::Blob(BlobEvent::Lost(BlobHash([2; 32]))));
+            }
+            node.request(Request::Restore { service: web, revision: None }).unwrap();
+            assert_eq!(node.engine.view().files[0].content.hash, BlobHash([expected; 32]));
+            assert_eq!(given(&mut node), [format!("0{expected}")]);
+        }
     }
 
     #[test]

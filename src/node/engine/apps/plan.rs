@@ -307,9 +307,7 @@ impl Editor<'_> {
 
     /// Writes a revision of a part, and returns its number.
     pub(super) fn write_part(&mut self, spec: &ServiceSpec, draft: Draft, of: &PartOf, out: &mut Out) -> u32 {
-        for file in spec.files() {
-            self.restore_file(file, out);
-        }
+        self.restore_files(&draft.files, out);
         self.put_files_back(&spec.name, &draft.files, out);
         let id = self.revise_as(spec, draft, Some(of.clone()), None, out);
         self.forget_unused_files(&spec.name, out);

@@ -63,10 +63,8 @@ impl Editor<'_> {
 
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
         let spec = self.cluster().placed_with_volumes(self.cluster().spec_like(earlier));
-        for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
-            self.restore_file(&file, out);
-        }
         let revision = &earlier.revision;
+        self.restore_files(&revision.files, out);
         let there = self.cluster().services.get(&earlier.spec.name);
         let stopped = there.is_some_and(|service| service.current.revision.stopped);
         let retried = there.filter(|service| self.cluster().was_tried_in_vain(service, |rev| rev.id == earlier.id));

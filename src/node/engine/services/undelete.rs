@@ -4,12 +4,11 @@
 //! distinguished by their *origin*: the number of the revision that recreated the service.
 
 use narun_core::feature::Feature;
-use narun_core::ids::{FileName, ServiceName};
+use narun_core::ids::ServiceName;
 use narun_core::refusal::Refusal;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::{Content, RevisionId};
 use narun_crdt::revision::Revision;
-use narun_crdt::shared_file::SharedFile;
 use narun_spec::ServiceSpec;
 
 use super::Rev;
@@ -50,9 +49,7 @@ impl Editor<'_> {
         self.cluster().check_claims(&[&spec], &[])?;
         self.cluster().check_not_succeeded(&spec, revision.origin)?;
         self.cluster().check_volumes(&spec, revision.origin)?;
-        for file in spec.files().cloned().collect::<Vec<_>>() {
-            self.restore_file(&file, out);
-        }
+        self.restore_files(&revision.files, out);
         let Revision { images, stopped, generation, reloads, files, secrets, origin, .. } = revision;
         let draft = Draft {
             images,
@@ -68,18 +65,6 @@ impl Editor<'_> {
             like: None,
         };
         Ok(self.revise(&spec, draft, out))
-    }
-
-    /// Restores a shared file that was deleted with its service.
-    pub(crate) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
-        let key = DocKey::file(name);
-        let Some(entry) = self.cluster().catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else {
-            return;
-        };
-        let content = entry.content();
-        let last = content.current.and_then(|current| content.revisions.get(&current));
-        let Some(file) = last.and_then(|body| minicbor::decode::<SharedFile>(body).ok()) else { return };
-        self.write_file(name, file, out);
     }
 }
 
