@@ -298,6 +298,9 @@ impl Engine {
                     "add a node or a binary, label or uncordon a node, or deploy with other constraints"
                 };
                 tell(&service.name, ProblemCode::NoNodeFits, text, hint);
+            } else if let Some(why) = self.cluster.successor_obstacles(&service.name) {
+                let hint = "bring its node back, label or uncordon another, or deploy with other constraints";
+                tell(&service.name, ProblemCode::NoNodeFits, format!("no node can take it over: {why}"), hint);
             } else if let Some(why) = self.cluster.pre_deploy_obstacles(&service.name, instances) {
                 let hint = "it runs only on a node that may start the service; change that node, or deploy to another";
                 tell(&service.name, ProblemCode::NoNodeFits, format!("no node can run `preDeploy`: {why}"), hint);

@@ -441,6 +441,24 @@ async fn destination(world: &mut World, host: usize, except: Option<usize>) -> u
 }
 
 #[test]
+fn a_singleton_that_no_node_can_run_after_its_failover_is_a_problem() {
+    let failover = Some(Failover { after_seconds: 10, max_age_seconds: None });
+    with_backups("a_singleton_that_no_node_can_run", "*/10 * * * * *", failover, async |world, home, other| {
+        let volumes = world.view(other).service("db").unwrap().current.spec.volumes.clone();
+        let mut unmet = Deployment { failover, volumes, ..Deployment::new("db", "m2", anywhere(1)) };
+        unmet.constraints.cores_min = 1_000;
+        world.run_for(Duration::from_secs(30)).await;
+        world.hosts.iter().for_each(|host| *host.staging_delay.lock().unwrap() = Duration::from_secs(5));
+        world.kill(home).await;
+        destination(world, other, None).await;
+        deployed(world, other, unmet).await;
+        watch(world, Duration::from_secs(60), |world| assert!(hosts(world).is_empty())).await;
+        let problems = world.view(other).problems.clone();
+        assert!(problems.iter().any(|it| it.code == narun_engine::view::ProblemCode::NoNodeFits), "{problems:?}");
+    });
+}
+
+#[test]
 fn a_failover_waits_if_its_snapshot_is_too_old() {
     let failover = Some(Failover { after_seconds: 10, max_age_seconds: Some(40) });
     with_backups("a_failover_waits_if", "0 0 29 2 *", failover, async |world, home, other| {

@@ -113,6 +113,15 @@ impl ClusterState {
         service.current.spec.singleton && members.any(|node| self.why_not(service, node).is_empty())
     }
 
+    /// Why no node takes over a singleton from a lost one, whose last report still counts as its instance. `None` if
+    /// one can, or if the singleton waits for the lost node itself.
+    pub(super) fn successor_obstacles(&self, name: &ServiceName) -> Option<String> {
+        let service = self.services.get(name).filter(|service| service.current.spec.singleton)?;
+        let is_lost = self.is_lost(&self.assignments.get(name)?.first()?.node?);
+        let is_free = || service.current.spec.placement.only_node().is_none() && self.lost_places(service).is_empty();
+        (is_lost && is_free() && !self.is_between_holders(service)).then(|| self.obstacles(service, None))
+    }
+
     /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
     pub(crate) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
         let nodes: Vec<&NodeKey> = self.nodes.members().keys().filter(|node| Some(*node) != but).collect();

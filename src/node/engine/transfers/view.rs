@@ -183,7 +183,7 @@ impl ClusterState {
     }
 
     /// The indices that should run, with the lost node that has their volumes.
-    fn lost_places(&self, service: &Service) -> Vec<(u32, NodeKey)> {
+    pub(crate) fn lost_places(&self, service: &Service) -> Vec<(u32, NodeKey)> {
         let spec = &service.current.spec;
         if self.is_stopped(service) {
             return Vec::new();
