@@ -12,6 +12,7 @@ use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceView, ServiceView, View};
 use narun_spec::RunMode;
 
+use crate::disk::Speed;
 use crate::invariants::Check;
 use crate::program::mark_in;
 use crate::search::faults::Fault;
@@ -303,7 +304,7 @@ fn check_return(world: &World, history: &History, rollouts: &Rollouts, run: &Run
         // The node never learned that the code was healthy.
         () if run.mark() != *mark
             && !lasting.contains_key(&(service.clone(), mark.clone()))
-            && history.had_fault(|fault| matches!(fault, Fault::KeeperHangs(_))) =>
+            && history.had_fault(|fault| matches!(fault, Fault::KeeperHangs(_) | Fault::Disk(_, Speed::Slow))) =>
         {
             return None;
         }
