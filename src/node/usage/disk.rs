@@ -138,4 +138,13 @@ mod tests {
         assert_eq!(disk.take_due(&items), items);
         assert_eq!(disk.known()[&items[0]].bytes, figure.bytes, "the last figure stays meanwhile");
     }
+
+    #[tokio::test]
+    async fn a_recent_measurement_is_reused() {
+        let dir = tempfile::tempdir().unwrap();
+        let item = DiskItem::Instance(InstanceId { service: ServiceName::new("web").unwrap(), index: 0 }, 0);
+        let disk = DiskUse::new(Layout::new(dir.path()));
+        disk.known().insert(item.clone(), Figure { bytes: Some(7), at: Instant::now(), good_for: GOOD_FOR_MAX });
+        assert_eq!(disk.of(vec![item.clone()]).await, [(item, 7)].into());
+    }
 }

@@ -1,7 +1,7 @@
 //! The current resource usage of a service's instances, queried at any node and gathered from all that run them. Plain
 //! data and a trait.
 //!
-//! The figures are the kernel's counters, read on request (`local`), and the disk usage, which is measured rarely
+//! The figures are the kernel's counters, read on request (`local`), and the disk usage, which is cached
 //! (`disk`). Nothing goes through the roster. `gather` queries this node and every other member that runs an instance
 //! (where `serve` responds, in the frames of `wire`). The statistics of routes come from the ingress nodes likewise,
 //! and the usage of hosts (`host`) from all members.
