@@ -178,6 +178,7 @@ pub struct Engine {
     reached_addresses: ReachedAddresses,
     overfull: Option<retention::Overfull>,
     reports_overfull: bool,
+    cleanups: Vec<retention::WaitingCleanup>,
     /// Whether this node lists its blobs in several records.
     holdings_in_parts: bool,
     calls: Calls,

@@ -146,7 +146,7 @@ impl Engine {
             }
             Request::References => Ok(Response::References(self.cluster.references())),
             Request::Release { which, dry_run } => release_revisions(&self.cluster, &which, dry_run, out),
-            Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
+            Request::CleanStore(cleanup) => return self.request_cleanup(id, cleanup, out),
             Request::FindPort(forward) => find_port(&self.cluster, *forward),
             Request::Exec(exec) => plan_exec(&self.cluster, *exec, out),
             Request::WhyWaits(body) => Ok(Response::Waits(self.cluster.why_waits(&body))),

@@ -236,6 +236,7 @@ impl Engine {
             reached_addresses: ReachedAddresses::default(),
             overfull: None,
             reports_overfull: false,
+            cleanups: Vec::new(),
             holdings_in_parts: false,
             calls: Default::default(),
             deadlines: BTreeMap::new(),

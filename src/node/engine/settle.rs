@@ -60,6 +60,7 @@ impl Engine {
         self.settle_cluster(out);
         self.settle_time();
         self.components.singletons.look_at_singletons(&self.cluster, out);
+        self.settle_cleanups(out);
         self.settle_services(out);
         if self.settle_apps(out) {
             self.settle_services(out);

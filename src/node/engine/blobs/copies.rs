@@ -116,6 +116,8 @@ pub(crate) struct Copies {
     to_run: BTreeSet<BlobHash>,
     /// The stored blobs without a reference, by the time since which they have had none.
     unreferenced: BTreeSet<(Mono, BlobHash)>,
+    /// The blobs that have lost their last reference since [`Copies::take_unreferenced`].
+    newly_unreferenced: Vec<BlobHash>,
     /// The parts of the hash space in which `held` has changed since it was last published.
     changed: BTreeSet<HashPart>,
     peers: Peers,
@@ -207,6 +209,10 @@ impl Copies {
     /// The parts of the hash space in which blobs were stored or removed since the last call.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<HashPart> {
         std::mem::take(&mut self.changed)
+    }
+
+    pub(crate) fn take_unreferenced(&mut self) -> Vec<BlobHash> {
+        std::mem::take(&mut self.newly_unreferenced)
     }
 
     /// Whether a transfer of the blob is in progress.
@@ -376,6 +382,8 @@ impl Copies {
         }
         let Some(held) = self.held.get_mut(&hash) else { return };
         if !is_referred {
+            let is_new = held.unreferenced_since.is_none() && held.uploaded_at.is_none();
+            self.newly_unreferenced.extend(is_new.then_some(hash));
             let since = held.uploaded_at.map_or(now, |at| now.max(at + UPLOAD_AWAITED_FOR));
             self.unreferenced.insert((*held.unreferenced_since.get_or_insert(since), hash));
         } else if let Some(since) = held.unreferenced_since.take() {

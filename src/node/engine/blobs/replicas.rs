@@ -50,6 +50,8 @@ impl Engine {
                 _ => out.act(effect),
             }
         }
+        let unreferenced = self.cluster.copies.take_unreferenced();
+        self.components.unsynced.note_unreferenced(&self.cluster, unreferenced, out);
         for (hash, state) in self.cluster.copies.awaited_fetches() {
             if before.get(&hash).is_some_and(|before| *before != state) {
                 self.mark_services_needing(&hash);

@@ -29,10 +29,36 @@ pub(crate) struct Overfull {
     pub(crate) look_at: Mono,
 }
 
+/// A user's request to remove blobs. It waits for the writes before it, which may be what releases them.
+#[derive(Debug)]
+pub(crate) struct WaitingCleanup {
+    request: u64,
+    cleanup: Cleanup,
+    after_write: u64,
+}
+
 impl Engine {
-    /// Removes the blobs that a user asked to remove, and returns the remaining ones.
-    pub(crate) fn clean_store(&mut self, cleanup: &Cleanup, out: &mut Out) -> Response {
+    pub(crate) fn request_cleanup(&mut self, request: u64, cleanup: Cleanup, out: &mut Out) {
         // Earlier inputs of the same batch may have changed the references.
+        self.settle_services(out);
+        let after_write = if cleanup == Cleanup::default() { 0 } else { self.components.unsynced.last() };
+        self.cleanups.push(WaitingCleanup { request, cleanup, after_write });
+        self.settle_cleanups(out);
+    }
+
+    pub(crate) fn settle_cleanups(&mut self, out: &mut Out) {
+        for waiting in std::mem::take(&mut self.cleanups) {
+            if self.components.unsynced.releases_blobs(&self.cluster, waiting.after_write) {
+                self.cleanups.push(waiting);
+            } else {
+                let response = self.clean_store(&waiting.cleanup, out);
+                out.answer(waiting.request, Ok(response));
+            }
+        }
+    }
+
+    /// Removes the blobs that a user asked to remove, and returns the remaining ones.
+    fn clean_store(&mut self, cleanup: &Cleanup, out: &mut Out) -> Response {
         self.settle_services(out);
         let before = self.inventory();
         for (hash, what) in before.to_clean(cleanup) {
@@ -100,6 +126,7 @@ impl Engine {
             _ if !is_informed => Reason::Unknown,
             _ if self.components.snapshots.pins(hash) => Reason::Replica,
             Some(_) if !is_safe_elsewhere(hash) => Reason::Replica,
+            None if self.components.unsynced.keeps(&self.cluster, hash) => Reason::Replica,
             _ if self.cluster.copies.is_fresh_upload(self.cluster.now.mono, hash) => Reason::Uploaded,
             Some(_) => Reason::Cached,
             None => Reason::Unused,

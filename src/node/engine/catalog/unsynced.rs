@@ -1,12 +1,13 @@
-//! Tracks the services whose desired state has changed in memory, but not yet on disk. Pure.
+//! Tracks the services and blobs that are affected by a change in memory that is not yet on disk. Pure.
 //!
-//! Processes and volumes outlive a crash of the node, and such a change does not. If they followed it, the restarted
-//! node would replace a new program with the old one, or start a service on a volume that it has wiped.
+//! Processes, volumes and blobs outlive a crash of the node, and such a change does not. If they followed it, the
+//! restarted node would replace a new program with the old one, start a service on a volume that it has wiped, or refer
+//! to a blob that it has removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::doc_kind::DocKind;
@@ -26,6 +27,8 @@ pub(crate) struct Unsynced {
     last: u64,
     /// The last pending write that affects each service.
     services: BTreeMap<ServiceName, u64>,
+    /// The last pending write that may have removed the last reference to each blob.
+    blobs: BTreeMap<BlobHash, u64>,
     /// The last pending write to this node's settings. They affect every service, and the volumes of deleted ones.
     own_settings: Option<u64>,
     /// When the disk counts as hung, unless it confirms a write.
@@ -61,14 +64,26 @@ impl Unsynced {
         if services.is_empty() && !is_own_settings {
             return;
         }
-        self.last += 1;
-        let write = self.last;
-        self.hung_at.get_or_insert(cluster.now.mono + HUNG_AFTER);
+        let write = self.next_write(cluster, out);
         self.services.extend(services.iter().map(|name| (name.clone(), write)));
         if is_own_settings {
             self.own_settings = Some(write);
         }
-        out.act_when_durable(Effect::Synced(write));
+    }
+
+    /// Records the blobs that the changes so far have left without a reference.
+    pub(crate) fn note_unreferenced(&mut self, cluster: &ClusterState, blobs: Vec<BlobHash>, out: &mut Out) {
+        if !blobs.is_empty() {
+            let write = self.next_write(cluster, out);
+            self.blobs.extend(blobs.into_iter().map(|hash| (hash, write)));
+        }
+    }
+
+    fn next_write(&mut self, cluster: &ClusterState, out: &mut Out) -> u64 {
+        self.last += 1;
+        self.hung_at.get_or_insert(cluster.now.mono + HUNG_AFTER);
+        out.act_when_durable(Effect::Synced(self.last));
+        self.last
     }
 
     pub(crate) fn look_at_disk(&mut self, cluster: &ClusterState, out: &mut Out) {
@@ -81,6 +96,7 @@ impl Unsynced {
     pub(crate) fn apply_synced(&mut self, cluster: &ClusterState, write: u64, out: &mut Out) {
         self.hung_at = (write < self.last).then(|| cluster.now.mono + HUNG_AFTER);
         out.dirty.cluster |= std::mem::take(&mut self.is_hung);
+        self.blobs.retain(|_, last| *last > write);
         let synced = self.services.extract_if(.., |_, last| *last <= write);
         out.dirty.services.extend(synced.map(|(name, _)| name));
         if self.own_settings.take_if(|last| *last <= write).is_some() {
@@ -92,14 +108,37 @@ impl Unsynced {
     /// instances must still be restarted, and a deletion may be what frees the space.
     pub(crate) fn waits_for_sync(&self, cluster: &ClusterState, name: &ServiceName) -> bool {
         let is_unsynced = self.own_settings.is_some() || self.services.contains_key(name);
-        is_unsynced && cluster.host.unwritable.is_none() && !self.is_hung
+        is_unsynced && self.is_working(cluster)
+    }
+
+    /// Whether the disk may still refer to a blob. A full disk does not protect it, because the space is needed.
+    pub(crate) fn keeps(&self, cluster: &ClusterState, hash: &BlobHash) -> bool {
+        self.blobs.contains_key(hash) && cluster.host.unwritable.is_none()
+    }
+
+    /// The last write so far.
+    pub(crate) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Whether a write up to `write` is about to release a blob.
+    pub(crate) fn releases_blobs(&self, cluster: &ClusterState, write: u64) -> bool {
+        self.blobs.values().any(|last| *last <= write) && self.is_working(cluster)
+    }
+
+    fn is_working(&self, cluster: &ClusterState) -> bool {
+        cluster.host.unwritable.is_none() && !self.is_hung
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use narun_blobs_core::inventory::Cleanup;
     use narun_core::plan::{Ended, ProcessEvent};
+    use narun_ledger_core::job::BlobChanges;
 
+    use crate::effect::Effect;
+    use crate::files::tests::add;
     use crate::input::{HostState, Input, Request};
     use crate::solo_cluster::name;
     use crate::tests::Node;
@@ -137,6 +176,47 @@ mod tests {
         let writes = node.unsynced.take().unwrap();
         node.inputs(writes);
         assert_eq!(*node.engine.view().problems, []);
+    }
+
+    /// Replaces the content 1 of a file with 2 on a slow disk, and then asks for a cleanup.
+    fn cleaning_after_a_replacement() -> Node {
+        let mut node = Node::founder();
+        node.engine.cluster.demand.change_jobs(BlobChanges { is_whole: true, ..BlobChanges::default() });
+        add(&mut node, "conf", 1).unwrap();
+        node.unsynced = Some(Vec::new());
+        add(&mut node, "conf", 2).unwrap();
+        node.input(Input::Request {
+            id: 100,
+            request: Request::CleanStore(Cleanup { all: true, ..Cleanup::default() }),
+        });
+        node
+    }
+
+    /// The removed contents, and the number of responses.
+    fn cleaned(node: &mut Node) -> (Vec<u8>, usize) {
+        let swept = node.take(|effect| if let Effect::Sweep(hash, _) = effect { Some(hash.0[0]) } else { None });
+        (swept, node.take(|effect| matches!(effect, Effect::Reply { id: 100, .. }).then_some(())).len())
+    }
+
+    #[test]
+    fn a_cleanup_waits_for_the_writes_before_it_and_spares_the_blobs_of_later_ones() {
+        let mut node = cleaning_after_a_replacement();
+        assert_eq!(cleaned(&mut node), (vec![], 0));
+        let writes = node.unsynced.replace(Vec::new()).unwrap();
+        add(&mut node, "conf", 3).unwrap();
+        node.inputs(writes);
+        assert_eq!(cleaned(&mut node), (vec![1], 1));
+    }
+
+    #[test]
+    fn a_cleanup_spares_a_blob_on_a_hung_disk_but_not_on_a_full_one() {
+        let mut node = cleaning_after_a_replacement();
+        node.wait(super::HUNG_AFTER);
+        assert_eq!(cleaned(&mut node), (vec![], 1));
+
+        let mut node = cleaning_after_a_replacement();
+        node.input(Input::Host(HostState { unwritable: Some("full".into()), ..HostState::default() }));
+        assert_eq!(cleaned(&mut node), (vec![1], 1));
     }
 
     #[test]
