@@ -384,7 +384,7 @@ fn a_volume_that_is_dropped_and_declared_again_during_a_move_keeps_its_data() {
 }
 
 #[test]
-fn a_moved_volume_is_not_unused_if_a_concurrent_deploy_names_its_old_node() {
+fn a_moved_volume_stays_awaited_if_a_concurrent_deploy_names_its_old_node() {
     with_backups("a_moved_volume_is_not_unused", "0 0 1 1 *", None, async |world, home, other| {
         let at_home = |mark| Deployment::new("db", mark, on(&[home], 1)).volume("data");
         deployed(world, other, at_home("m2")).await;
@@ -400,6 +400,9 @@ fn a_moved_volume_is_not_unused_if_a_concurrent_deploy_names_its_old_node() {
         world.fabric.heal_all();
         world.until(REST, "db held", |world| hosts(world).is_empty().then_some(()).ok_or("it runs".into())).await;
         world.run_for(Duration::from_secs(10)).await;
+        let onward = TransferRequest::Move { places: self::places(), dry_run: false };
+        let refusal = world.ask(other, Request::Transfer(Box::new(onward))).await.expect("the node runs").unwrap_err();
+        assert_eq!(refusal.code, narun_core::refusal::RefusalCode::Conflict, "{refusal}");
         keeps_what_is_awaited(world, other).await;
     });
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName, VolumeId};
+use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
 use narun_crdt::roster::HeldVolume;
 use narun_crdt::transfer::{Custody, Kind, Replaced, Stage, Transfer};
@@ -167,6 +168,27 @@ impl ClusterState {
             }
             _ => has_replaced.then_some(Withheld::Outdated),
         }
+    }
+
+    /// Refuses a transfer to `to` while `nodes` still names another node, which the last transfer has left. The record
+    /// of that transfer is all that keeps the instance from starting empty there.
+    pub(super) fn check_none_waits(
+        &self,
+        service: &Service,
+        instance: &InstanceId,
+        to: &NodeKey,
+    ) -> Result<(), Refusal> {
+        let spec = &service.current.spec;
+        let others = self.nodes.members().values().filter(|it| it.key != *to && !excludes(spec, &it.name));
+        for member in others.filter(|_| !is_unique(spec)) {
+            if let Some(Withheld::Moved(home)) = self.transfer_hold(service, instance.clone(), &member.key)
+                && excludes(spec, &home)
+            {
+                let text = format!("`nodes` names `{}`, but the volumes of `{instance}` are on `{home}`", member.name);
+                return Err(Refusal::conflict(text).hint(format!("deploy it with `{home}` in `nodes` first")));
+            }
+        }
+        Ok(())
     }
 
     /// Whether no snapshot of an instance may be taken, because its volumes are about to be replaced.

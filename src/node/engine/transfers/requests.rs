@@ -188,6 +188,7 @@ fn plan_move(cluster: &ClusterState, places: &Places, out: &mut Out) -> Result<T
         return Err(Refusal::conflict(format!("`{instance}` is already on `{name}`")));
     }
     let to = cluster.other_node(service, places, &current, &[])?;
+    cluster.check_none_waits(service, instance, &to)?;
     cluster.check_restartable(instance, from)?;
     cluster.check_leavable(instance, from)?;
     Ok(cluster.new_transfer(service, instance, (id, Kind::Move), (current, to), sources))
@@ -238,6 +239,7 @@ fn plan_restore(
         Some(from) if places.to.is_none() || places.to == current.1 => from,
         _ => cluster.other_node(service, places, &current, &sources)?,
     };
+    cluster.check_none_waits(service, instance, &to)?;
     alive.filter(|from| *from != to).map_or(Ok(()), |from| cluster.check_leavable(instance, &from))?;
     let mut left = cluster.volumes_of(service).filter(|(node, held)| {
         let is_filled = sources.iter().any(|source| source.volume == held.id.name);
