@@ -126,6 +126,18 @@ fn more_instances_keep_the_data_of_the_first_but_get_no_volumes_without_any() {
 }
 
 #[test]
+fn data_is_not_left_to_compete_with_an_unwritten_copy_that_is_in_use() {
+    let mut hosts = Hosts::new();
+    hosts.started(DB);
+    hosts.write();
+    let home = hosts.0[hosts.home()].node.engine.cluster.config.name.clone();
+    hosts.started("services: {db: {image: 'db:1', nodes: [{name: all}]}}");
+    assert_eq!(hosts.deploy(0, "/data", DB).unwrap_err().code, RefusalCode::Conflict);
+    hosts.started(&format!("services: {{db: {{image: 'db:1', nodes: [{{name: {home}}}]}}}}"));
+    hosts.started(DB);
+}
+
+#[test]
 fn scaling_an_image_with_data_needs_no_second_pre_deploy() {
     let mut hosts = Hosts::new();
     hosts.started(DB);

@@ -23,6 +23,10 @@ struct Position {
     node: NodeKey,
 }
 
+fn position((node, held): (&NodeKey, &HeldVolume)) -> Position {
+    Position { index: held.id.instance.index, node: *node }
+}
+
 fn positions(node: NodeKey, replicas: u32) -> impl Iterator<Item = Position> {
     (0..replicas).map(move |index| Position { index, node })
 }
@@ -80,7 +84,6 @@ impl ClusterState {
         let name = next.uses_volumes().then_some(&next.name)?;
         let (_, spec) = self.last_volumes(name).filter(|(last, _)| *last == origin)?;
         let service = self.services.get(name);
-        let position = |(node, it): (&NodeKey, &HeldVolume)| Position { index: it.id.instance.index, node: *node };
         let held: BTreeSet<Position> = match service {
             Some(service) => self.volumes_of(service).map(position).collect(),
             None => {
@@ -140,7 +143,12 @@ impl ClusterState {
         // If indices count per node, one node can scale down and another up without any data changing its instance.
         let is_global = !is_per_node(&before.spec);
         if !(is_per_node(spec) || is_global && has_same_nodes) {
-            self.check_one_copy(&spec.name, &(held & &wanted))?;
+            let mut copies = held & &wanted;
+            let indices: BTreeSet<u32> = copies.iter().map(|it| it.index).collect();
+            // An instance that still runs may write to its copy at any moment, and would then keep the index.
+            let in_use = before.service.into_iter().flat_map(|service| self.volumes_in_use(service)).map(position);
+            copies.extend(in_use.filter(|it| indices.contains(&it.index) && (is_chosen(spec) || wanted.contains(it))));
+            self.check_one_copy(&spec.name, &copies)?;
         }
         if is_chosen(spec) {
             return Ok(());
