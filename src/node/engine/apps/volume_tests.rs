@@ -179,6 +179,7 @@ fn a_part_is_not_renamed_while_the_node_that_may_have_created_its_volume_is_down
 fn a_renamed_part_gets_its_data_although_it_drops_another_volume() {
     let mut hosts = Hosts::new();
     hosts.up(&database("db", "", "data}, {path: cache, name: cache")).unwrap();
+    assert!(hosts.notes(&database("pg", "renamedFrom: db,", "data")).contains("`cache`"));
     let renamed = Up { remove: [name("shop-db")].into(), ..request("v1", &database("pg", "renamedFrom: db,", "data")) };
     up(&mut hosts.0[0].node, renamed).unwrap();
     assert_eq!(hosts.run(), ["shop-pg-0: shop-db-0/data"]);

@@ -314,7 +314,19 @@ impl Comparison<'_> {
         let in_vain = self.added(name).filter(|key| self.asking.contains_key(key) && !self.before.is_empty());
         let in_vain = in_vain.map(|key| format!("`{key}` starts empty: its `renamedFrom` names no volume"));
         let unused = self.after.keys().filter(is_own).filter_map(|key| self.unused_note(cluster, key));
-        dropped.chain(self.unwritten_notes(name)).chain(added).chain(renamed).chain(in_vain).chain(unused).collect()
+        let losses = dropped.chain(self.left_notes(name)).chain(self.unwritten_notes(name));
+        losses.chain(added).chain(renamed).chain(in_vain).chain(unused).collect()
+    }
+
+    /// Names the volumes that a renamed part neither takes nor replaces. No later deploy finds them by itself.
+    fn left_notes(&self, name: &ServiceName) -> Vec<String> {
+        let taken = self.after.keys().filter(|key| key.service == *name);
+        let mut former: BTreeSet<_> =
+            taken.filter_map(|key| Some(&self.other_name(key, &self.before)?.service)).collect();
+        former.retain(|service| !self.places.contains_key(service));
+        let is_replaced = |old| self.only_in(&self.after, &self.before).any(|new| self.replaced_by(new) == Some(old));
+        let left = self.dropped().filter(|old| former.contains(&old.service) && !is_replaced(*old));
+        left.map(|old| format!("`{name}` starts without the volume `{}` of `{}`", old.name, old.service)).collect()
     }
 
     /// Names the data that an earlier deploy has dropped, if a volume seems to be meant for it.
