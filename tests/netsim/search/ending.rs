@@ -189,6 +189,15 @@ impl Story {
         let is_whole = well.len() == self.members().len()
             && (self.lasting.is_empty() || (history.joining.is_empty() && history.departing.is_empty()));
         let (view, runs, is_repaired) = (world.view(*well.first()?), &self.runs, self.is_repaired);
+        // A removal behind a lasting partition never arrives, so that host goes on working for the group.
+        let is_partitioned = self.lasting.iter().any(|fault| matches!(fault, Fault::Partition(_)));
+        let is_unaware = |host: &usize| {
+            let key = world.hosts[*host].key;
+            world.journal.removed().contains(&key)
+                && view.nodes.iter().any(|node| node.key == key)
+                && well.iter().all(|other| !world.fabric.is_cut(key, world.hosts[*other].key))
+        };
+        let well = &(well | &world.up().into_iter().filter(|host| is_partitioned && is_unaware(host)).collect());
         Some(look(&Scene { world, history, runs, well, is_whole, has_majority, is_repaired, view, problems }))
     }
 
