@@ -164,7 +164,15 @@ impl Rollouts {
                                 || is_void(mark)
                                 || numbers.iter().all(|it| was_discarded(&view, name, *it, mark))
                         });
-                    world.trace.check(Check::TargetWasHealthy, has_never_run || self.healthy.contains(&target), what);
+                    // Until the app has been healthy, nodes know only from memory what a drained part has run.
+                    let app = view.apps.owners.get(&service.name).and_then(|of| view.apps.all.get(&of.app));
+                    let was_drained = revision.spec.named_nodes().next().is_some()
+                        && history.has_any(&[Kind::DrainNode])
+                        && history.has_any(&[Kind::Upgrades])
+                        && !self.started.contains(&target)
+                        && app.is_some_and(|app| app.history.iter().all(|it| it.outcome != AppOutcome::Healthy));
+                    let holds = has_never_run || was_drained || self.healthy.contains(&target);
+                    world.trace.check(Check::TargetWasHealthy, holds, what);
                 }
             }
         }

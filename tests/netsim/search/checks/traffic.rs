@@ -49,11 +49,14 @@ pub(super) fn judge(scene: &Scene, service: &ServiceView, verdicts: &mut Verdict
         if can_run(scene, service) && is_open && has_certificate && !scene.view.services.iter().any(|it| is_other(it)) {
             verdicts.push(verdict(Check::RoutesServe, failure.is_ok(), what));
         } else if failure.is_err() {
-            // A rollout that waits for a lost node or a held instance leaves the route with the part that it removes.
+            // A rollout that waits for a lost or removed node, or a held instance, leaves the route with the old part.
             let app = scene.view.apps.owners.get(name).and_then(|of| scene.view.apps.all.get(&of.app));
             let retiring = app.filter(|it| {
-                let waits =
-                    !scene.is_whole || it.current.revision.parts.iter().any(|part| scene.is_held(&part.service));
+                let has_no_node = |part: &ServiceName| {
+                    scene.problems.iter().any(|it| it.code.words().0 == "unknown-node" && it.subject == part.as_str())
+                };
+                let mut parts = it.current.revision.parts.iter().map(|part| &part.service);
+                let waits = !scene.is_whole || parts.any(|part| scene.is_held(part) || has_no_node(part));
                 it.current.outcome == AppOutcome::RollingOut && waits
             });
             let mut retiring = retiring.into_iter().flat_map(|app| &app.current.revision.retiring);
