@@ -189,7 +189,7 @@ impl Story {
         let is_whole = well.len() == self.members().len()
             && (self.lasting.is_empty() || (history.joining.is_empty() && history.departing.is_empty()));
         let (view, runs, is_repaired) = (world.view(*well.first()?), &self.runs, self.is_repaired);
-        // A removal behind a lasting partition never arrives, so that host goes on working for the group.
+        // A removal behind a lasting partition never arrives, so that host continues to work for the group.
         let is_partitioned = self.lasting.iter().any(|fault| matches!(fault, Fault::Partition(_)));
         let is_unaware = |host: &usize| {
             let key = world.hosts[*host].key;
