@@ -218,7 +218,8 @@ impl ClusterState {
             let own = self.recent_removals(name).into_iter().find(|it| it.origin == earlier.revision.origin);
             let own = own.or_else(|| renamed.map(|_| earlier.revision.clone()));
             let origin = own.or_else(|| self.last_of_deleted(name)).map(|revision| revision.origin);
-            return Ok(planned((*earlier.spec).clone(), Some(Draft { origin, ..draft }), PartChange::New, false));
+            let planned = planned((*earlier.spec).clone(), Some(Draft { origin, ..draft }), PartChange::New, false);
+            return Ok(self.with_started_values(planned, &earlier));
         };
         if let Some(id) = renamed.filter(|_| service.current.revision.origin != earlier.revision.origin) {
             let text = format!("`{name}` is another part by now; the data of that revision is in `{id}`");
@@ -246,13 +247,30 @@ impl ClusterState {
         if planned.spec != wanted {
             planned.notes.push(format!("`{name}` keeps its nodes, because they have its volumes"));
         }
+        if !is_same {
+            return Ok(self.with_started_values(planned, &earlier));
+        }
         // Instances that keep running also keep their values, which the next `up` need not roll out again.
         let running =
             app.line().find_map(|rev| rev.revision.part(name).filter(|it| Some(it.stamp) == stamp_of(current)));
-        if let Some(running) = running.filter(|_| is_same) {
+        if let Some(running) = running {
             planned.part.secrets = running.secrets.clone();
         }
         Ok(planned)
+    }
+
+    /// Lists the values that new instances get instead of those that `earlier` had, unless an old instance may stay.
+    fn with_started_values(&self, mut planned: Planned, earlier: &Rev) -> Planned {
+        let Some(Draft { secrets, generation, .. }) = &planned.draft else { return planned };
+        let revision = Revision { secrets: secrets.clone(), generation: *generation, ..earlier.revision.clone() };
+        let launch_hash = revision.launch_hash(&earlier.spec, &earlier.files, &[]);
+        let mut reported = self.reports.reports(&earlier.spec.name).flat_map(|(_, report)| &report.instances);
+        if !reported.any(|one| one.launch_hash == launch_hash) {
+            for (name, version) in &mut planned.part.secrets {
+                *version = self.secrets.version(name, secrets).unwrap_or(*version);
+            }
+        }
+        planned
     }
 
     /// A note for each secret that has a later value than the one that was rolled out to a part.

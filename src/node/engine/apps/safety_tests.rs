@@ -141,6 +141,13 @@ impl Shop {
         self.run()
     }
 
+    fn roll_back_with_secrets(&mut self, revision: u32) -> Vec<String> {
+        let (app, revision, remove) = ("shop".parse().unwrap(), Some(revision), Default::default());
+        let rollback = AppRollback { app, revision, remove, with_secrets: true, stamp: None, dry_run: false };
+        self.cluster.node.request(Request::RollBackApp(Box::new(rollback))).unwrap();
+        self.run()
+    }
+
     fn outcomes(&self) -> Vec<&'static str> {
         let word = |outcome| match outcome {
             AppOutcome::RollingOut => "rolling-out",
@@ -213,11 +220,27 @@ fn a_rollback_restores_values_only_on_request_and_runs_no_pre_deploy() {
     shop.deploy("v2", MIGRATED, Some("two"));
     roll_back(&mut shop.cluster.node, Some(1), &[]).unwrap();
     assert_eq!(shop.run(), ["-web-v2 two", "web-v1 two"]);
-    let (app, remove) = ("shop".parse().unwrap(), Default::default());
-    let rollback = AppRollback { app, revision: Some(1), remove, with_secrets: true, stamp: None, dry_run: false };
-    shop.cluster.node.request(Request::RollBackApp(Box::new(rollback))).unwrap();
-    assert_eq!((shop.run(), shop.current_value()), (vec!["-web-v1 two".into(), "web-v1 one".into()], "one".into()));
-    assert_eq!(shop.up("v1", MIGRATED, None), [""; 0]);
+    assert_eq!(shop.roll_back_with_secrets(1), ["-web-v1 two", "web-v1 one"]);
+    assert_eq!((shop.current_value(), shop.up("v1", MIGRATED, None)), ("one".into(), vec![]));
+}
+
+#[test]
+fn a_rollback_to_a_rollback_restores_the_values_that_it_ran() {
+    let mut shop = migrated();
+    shop.deploy("v2", MIGRATED, Some("two"));
+    roll_back(&mut shop.cluster.node, Some(1), &[]).unwrap();
+    assert_eq!(shop.run(), ["-web-v2 two", "web-v1 two"]);
+    shop.deploy("v3", MIGRATED, Some("three"));
+    assert_eq!(shop.roll_back_with_secrets(3), ["-web-v3 three", "web-v1 two"]);
+}
+
+#[test]
+fn instances_that_outlast_a_failed_deploy_get_a_new_value_with_the_next_up() {
+    let mut shop = migrated();
+    let sealed = shop.sealed("two");
+    shop.cluster.node.request(Request::PutSecret(sealed)).unwrap();
+    assert_eq!(shop.deploy("bad", MIGRATED, None), ["migrate-bad two"]);
+    assert_eq!(shop.deploy("v1", MIGRATED, None).last().unwrap(), "web-v1 two");
 }
 
 #[test]
