@@ -414,7 +414,10 @@ impl<'a> Case<'a> {
         for pair in runs.windows(2) {
             let [(slot, one), (later, next)] = pair else { continue };
             let (Some(first), Some(last), Some(begun)) = (one.first(), one.last(), next.first()) else { continue };
-            if slot < later && first.fence >= begun.fence {
+            // A node may be lost between the claim of the first attempt and its start. That attempt leaves no stamp.
+            let is_rerun =
+                self.plan.is_rerun && first.attempt > 1 && !self.faults.is_calm(slot * 1_000, first.start, SETTLE_MS);
+            if slot < later && first.fence >= begun.fence && !is_rerun {
                 verdict.extra.push(format!(
                     "{}: {later} was claimed under fence {}, before {slot} under {}",
                     self.series, begun.fence, first.fence

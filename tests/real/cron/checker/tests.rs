@@ -218,6 +218,18 @@ fn a_fence_that_is_smaller_than_that_of_an_earlier_slot_is_extra() {
 }
 
 #[test]
+fn a_rerun_may_have_a_greater_fence_than_a_later_slot_only_after_a_fault() {
+    let mut evidence = well();
+    evidence.plans[0].is_rerun = true;
+    (evidence.stamps[4].attempt, evidence.stamps[4].fence) = (2, 5_000);
+    is_caught(&evidence, Extra, "before 1004");
+    let mut evidence = evidence.with_fault(down("n2"), 1_003, 1_010);
+    is_clean(&evidence);
+    evidence.stamps[4].attempt = 1;
+    is_caught(&evidence, Extra, "before 1004");
+}
+
+#[test]
 fn a_slot_without_a_word_is_missing() {
     is_caught(&well().without(1_004, None), Missing, "neither a run nor a record");
     is_caught(&well().without(TO, None), Missing, "1009");
